@@ -39,7 +39,7 @@ pub(crate) fn is_logged() -> bool {
     false
 }
 
-/// Warns of a value in a settings file that is valid, but probably a mistake.
-pub(crate) fn warn_of_setting(doubt: &str) {
-    log!(WARN, "check the settings: {doubt}");
+/// Warns of a value in a settings file that has no effect.
+pub(crate) fn warn_of_setting(cause: &str) {
+    log!(WARN, "check the settings: {cause}");
 }

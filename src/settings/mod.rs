@@ -25,41 +25,52 @@
 //! - Each field has the same name and meaning as the builder method that it calls. A missing field leaves its setting unchanged,
 //!   and a list adds to what the code has set, except that `only_query` replaces it. `outgoing` and closures can only be set in code.
 //! - `max_executions` is a number, or `{ name = "postgres", executions = 20 }` for a [shared limit](crate::ExecutionLimit).
-//! - An unknown field or an invalid value is a deserialization error, so applying settings never panics.
+//! - An unknown field, or an invalid or [ambiguous](#ambiguous-values) value, is a deserialization error that names the field, so applying
+//!   settings never panics. `#[serde(flatten)]` hides unknown fields from the flattened type, so give each settings type its own section.
+//! - `false` cannot undo `identity.rfc9111_authorization` or a switch of `key` that your code has turned on, and logs a warning instead.
+//!   For `key`, the warning comes with the first request.
 //!
 //! # Notations
 //!
 //! | value | written as |
 //! |---|---|
 //! | duration | `"250ms"`, `"1m 30s"`, `"2h"`, or `0`. Any other number needs a unit. |
-//! | size | `65536`, `"64MB"` or `"1.5GiB"`, in any case. `kB`, `MB`, `GB` and `TB` are powers of 1000, and `KiB` to `TiB` powers of 1024. The `B` is optional. |
+//! | size | `65536`, `"64MB"` or `"1.5GiB"`, in any case. `kB`, `MB`, `GB` and `TB` are powers of 1000, and `KiB` to `TiB` powers of 1024. The `B` is optional. `near_cache`, `outage_cache.bytes` and `max_spooled` also accept `off` for 0. |
 //! | number | `20` or `"20"` |
-//! | share | a number up to 1, such as `0.01` for 1 % |
+//! | share | a number up to 1, such as `0.01` for 1 %. `verify` and `ttl_jitter` also accept `off` for 0. |
 //! | boolean | `true`, `on`, `yes` or `1`, and `false`, `off`, `no` or `0`, in any case |
 //! | list | `["a", "b"]` or `"a, b"`. An item that contains a comma or a space needs the first form. `rules` are separated by `;` instead, and may contain both. |
 //! | `mode` | `on`, `off` or `shadow`, in any case. `true` and `false` stand for `on` and `off`. |
 //! | `overload` | `bypass`, `refuse` (with a `Retry-After` of 1 s), or `{ refuse = { retry_after = "5s" } }` |
 //! | `http_caching` | `true`, `false`, or a section, which turns it on. A bare `http_caching:` in YAML is `null`. |
-//! | nothing | `null` and an empty variable keep the value from your code. The exceptions are `spool_dir`, and `share_codes`, for which an empty variable is an empty list. |
+//! | nothing | `null` and an empty variable keep the value from your code. The exceptions are `spool_dir`, which must not be empty, and `share_codes`, for which an empty variable is an empty list. |
 //!
-//! Some values are valid but probably mistakes, so applying them logs a warning:
+//! # Ambiguous values
 //!
-//! - `"5M"` means five months. Five minutes are `"5m"`.
-//! - An empty `spool_dir` means the working directory. An empty `application` works only with `memory://`, and an empty `name` in
-//!   `max_executions` is a name like any other.
-//! - A fraction where a whole number belongs is rounded, `true` counts as 1, and `off` as 0 where 0 is valid. `off` causes no
-//!   warning in `near_cache` and `max_spooled`.
-//! - `verify = true` counts as 1, so every hit can run the handler. Write a share such as 0.01. The same holds for `shadow_sample`.
-//! - Any number but 0 in a switch counts as `true`, so `limit_bypassed = 20` sets no limit. The limit is `max_executions`.
-//! - `false` cannot undo `identity.rfc9111_authorization` or a switch of `key` that your code has turned on. For `key`, the warning comes with
-//!   the first request.
-//! - A list in one string has brackets, quotes, spaces or a separator such as `;` (`[q,page]`, `q page`, `q;page`), or is a word such as `off` or `null`. Names
-//!   such as `ids[]` are fine, and a real list such as `["off"]` or `["first name"]` is taken literally.
+//! A value that could have several meanings is an error, such as:
 //!
-//! Such an ambiguous list is read in the way that shares the fewest responses. `key.only_query` and `identity.headers` use both the literal
-//! items and the names that were probably meant, and `key.only_query` is ignored if those names are unclear. Other lists use only the literal items.
+//! ```text
+//! invalid `ttl`: "5M" is ambiguous: write "5m" for minutes, or "5months"
+//! ```
+//!
+//! | refused | write instead |
+//! |---|---|
+//! | the durations `"5M"` and `"1 30s"` | `"5m"` or `"5months"`, and `"1m 30s"` |
+//! | `7.6`, `"10.000"`, `true` or `off` for a number or a size | a whole number, such as `8` or `10_000` |
+//! | a decimal comma, as in `"0,5"` | `0.5` |
+//! | `true` for a share | a number, such as `0.01` |
+//! | a boolean such as `limit_bypassed = 20` | `true` or `false`. The limit is `max_executions`. |
+//! | a list in one string with brackets, quotes, spaces or another separator: `"[q,page]"`, `"q page"`, `"q;page"` | `"q, page"` or `["q", "page"]`. Names such as `ids[]` are fine in both forms. |
+//! | a word such as `off`, `none` or `"null"` for a list | `[]`, or no field. A real list such as `["off"]` or `["first name"]` is taken literally. |
+//! | a name with quotes or spaces around it, or with an invisible character: `["q", " page"]` | the bare name |
+//! | an empty `application`, `spool_dir`, or `name` in `max_executions` | a name, or `"."` for the working directory |
+//! | a list for a section: `key = ["x-plan"]` | `key = { headers = ["x-plan"] }` |
+//!
+//! What a loader converts by itself cannot be checked. An unquoted `10.000` in a file arrives as the number 10, and with the
+//! `list_separator` of `config`, the variable `q page` arrives as a real list with one item. Lists need no such option.
 
 mod backend;
+mod fields;
 mod group;
 mod grpc;
 mod http;

@@ -1,68 +1,78 @@
-//! Reads a field the same way from every loader.
+//! Reads a value the same way from every loader.
 //!
 //! Loaders disagree about types: for `20`, envy passes a string and figment a number, and YAML 1.1 turns `off` into `false`. So every
 //! scalar becomes text first, and each [`Value`] has one parser.
+//!
+//! Not every loader says where an error occurred, so each function receives the `path` of its field, such as `limits.max_body`.
 
-use std::{any::type_name, fmt, iter::empty, marker::PhantomData, sync::Once};
+use std::{any::type_name, fmt, iter::empty, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer,
     de::{
-        DeserializeOwned, DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected,
-        VariantAccess, Visitor,
-        value::{MapAccessDeserializer, MapDeserializer, SeqAccessDeserializer},
+        DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
+        value::MapDeserializer,
     },
 };
 
-use crate::monitor::warn_of_setting;
+/// What a loader is asked for.
+#[derive(PartialEq, Eq)]
+pub(super) enum ValueKind {
+    /// Whatever the file contains. A scalar is trimmed, and an empty one is no value.
+    Any,
+    /// Like `Any`, but a table with one key, or a YAML tag, names a variant.
+    Enum,
+    /// A string exactly as it was written. Asked for anything, YAML would turn the name `1.10` into the number 1.1.
+    Verbatim,
+}
 
-/// The type of a field.
+/// The value of a field, or an item of a list.
 pub(super) trait Value: Sized {
     /// Completes "expected ..." in an error.
     const EXPECTED: &str;
-    /// Whether a table with one key, or a YAML tag, names a variant.
-    const IS_ENUM: bool = false;
+    const KIND: ValueKind = ValueKind::Any;
 
-    /// Parses a scalar, which is trimmed and not empty.
+    /// Parses a scalar. The error names the cause and the remedy.
     fn parse(text: &str) -> Result<Self, String> {
         Err(unexpected::<Self>(text))
     }
 
-    /// Returns a warning if `text` is valid, but probably not what its author meant.
-    fn doubt(_text: &str) -> Option<String> {
+    /// Returns the meaning of an empty variable, if it has one.
+    fn blank() -> Option<Self> {
         None
     }
 
-    fn from_list<'de, A: SeqAccess<'de>>(_list: A) -> Result<Self, A::Error> {
-        Err(Error::invalid_type(Unexpected::Seq, &Self::EXPECTED))
+    fn from_list<'de, A: SeqAccess<'de>>(path: &str, _list: A) -> Result<Self, A::Error> {
+        Err(invalid(path, format_args!("a list is not {}", Self::EXPECTED)))
     }
 
-    fn from_table<'de, A: MapAccess<'de>>(mut table: A) -> Result<Self, A::Error> {
-        let refuse = || Error::invalid_type(Unexpected::Map, &Self::EXPECTED);
+    fn from_table<'de, A: MapAccess<'de>>(path: &str, mut table: A) -> Result<Self, A::Error> {
+        let refuse = || invalid(path, format_args!("this section is not {}", Self::EXPECTED));
         let key: String = table.next_key()?.ok_or_else(refuse)?;
 
         // With its feature `arbitrary_precision`, which any crate in the build can enable, serde_json passes a number as a map.
         if key == "$serde_json::private::Number" {
-            return Self::parse(&table.next_value::<String>()?).map_err(Error::custom);
+            return parse(path, &table.next_value::<String>()?);
         }
-        if !Self::IS_ENUM {
+        if Self::KIND != ValueKind::Enum {
             return Err(refuse());
         }
 
-        let value = table.next_value_seed(Variant(&key, PhantomData))?;
+        let value = table.next_value_seed(Variant { path, name: &key, value: PhantomData })?;
         if table.next_key::<IgnoredAny>()?.is_some() { Err(refuse()) } else { Ok(value) }
     }
 
     /// Reads a variant that is written as `{ name = content }`, or as the YAML tag `!name content`.
-    fn from_variant<'de, D: Deserializer<'de>>(name: &str, content: D) -> Result<Self, D::Error> {
-        IgnoredAny::deserialize(content)?;
-        Self::parse(name).map_err(Error::custom)
+    fn from_variant<'de, D: Deserializer<'de>>(path: &str, name: &str, content: D) -> Result<Self, D::Error> {
+        let value = parse(path, name)?;
+        Option::<NoContent>::read(&format!("{path}.{name}"), content)?;
+        Ok(value)
     }
 
     /// Reads a variant that is written as in Rust.
-    fn from_ron<'de, A: VariantAccess<'de>>(name: &str, content: A) -> Result<Self, A::Error> {
+    fn from_ron<'de, A: VariantAccess<'de>>(path: &str, name: &str, content: A) -> Result<Self, A::Error> {
         content.unit_variant()?;
-        Self::parse(name).map_err(Error::custom)
+        parse(path, name)
     }
 }
 
@@ -70,70 +80,76 @@ pub(super) fn unexpected<T: Value>(text: &str) -> String {
     format!("{text:?} is not {}", T::EXPECTED)
 }
 
-/// An optional field. `null` and an empty variable leave it unset.
-#[derive(Clone, Debug)]
-pub(super) struct Setting<T> {
-    value: Option<T>,
-    /// Most programs read their settings before they install a log, so the warning waits until the value is applied.
-    doubt: Option<String>,
+pub(super) fn invalid<E: Error>(path: &str, cause: impl fmt::Display) -> E {
+    E::custom(format_args!("invalid `{path}`: {cause}"))
 }
 
-impl<T> Setting<T> {
-    /// Returns the value in order to apply it, and logs its warning with the name of its field.
-    pub(super) fn get(&self, field: &str) -> Option<&T> {
-        if let Some(doubt) = &self.doubt {
-            warn_of_setting(&format!("in `{field}`, {doubt}"));
+pub(super) fn parse<T: Value, E: Error>(path: &str, text: &str) -> Result<T, E> {
+    T::parse(text).map_err(|cause| invalid(path, cause))
+}
+
+/// Parses the words for a boolean in YAML 1.1 and in the crate `config`.
+pub(super) fn switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "y" => Some(true),
+        "false" | "off" | "no" | "n" => Some(false),
+        _ => None,
+    }
+}
+
+/// The content of a variant that has none. Ignoring it would make `mode = { off = false }` turn the layer off.
+pub(super) struct NoContent;
+
+impl Value for NoContent {
+    const EXPECTED: &str = "empty: write only the name, as a string";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        if text == "1" || switch(text) == Some(true) { Ok(Self) } else { Err(unexpected::<Self>(text)) }
+    }
+
+    fn from_table<'de, A: MapAccess<'de>>(path: &str, mut table: A) -> Result<Self, A::Error> {
+        match table.next_key::<IgnoredAny>()? {
+            None => Ok(Self),
+            Some(_) => Err(invalid(path, format_args!("this section is not {}", Self::EXPECTED))),
         }
-        self.value.as_ref()
-    }
-
-    fn new(value: T) -> Self {
-        Self { value: Some(value), doubt: None }
     }
 }
 
-/// A switch for a method that cannot be undone.
-pub(super) struct OneWaySwitch {
-    field: &'static str,
-    value: Option<bool>,
-    warning: Once,
+/// The type of a field: a [`Value`] is required, and `null` or an empty variable leave an `Option` unset.
+pub(super) trait FieldType: Sized {
+    /// What a file without the field gives, or `None` if that is an error.
+    const MISSING: Option<Self>;
+
+    fn read<'de, D: Deserializer<'de>>(path: &str, deserializer: D) -> Result<Self, D::Error>;
 }
 
-impl OneWaySwitch {
-    pub(super) fn new(field: &'static str, setting: &Setting<bool>) -> Self {
-        Self { field, value: setting.get(field).copied(), warning: Once::new() }
-    }
+impl<T: Value> FieldType for T {
+    const MISSING: Option<Self> = None;
 
-    pub(super) fn is_set(&self) -> bool {
-        self.value.is_some()
+    fn read<'de, D: Deserializer<'de>>(path: &str, deserializer: D) -> Result<Self, D::Error> {
+        not_null(path, deserializer)?.ok_or_else(|| invalid(path, unexpected::<T>("")))
     }
+}
 
-    /// Calls the method if the file turns the switch on, and warns once if the file turns off what `was_on`.
-    pub(super) fn apply<T>(&self, was_on: bool, target: T, turn_on: impl FnOnce(T) -> T) -> T {
-        if was_on && self.value == Some(false) {
-            self.warning.call_once(|| {
-                warn_of_setting(&format!(
-                    "`{} = false` has no effect, because the code or an earlier file turns it on: remove it there",
-                    self.field
-                ));
-            });
+impl<T: Value> FieldType for Option<T> {
+    const MISSING: Option<Self> = Some(None);
+
+    fn read<'de, D: Deserializer<'de>>(path: &str, deserializer: D) -> Result<Self, D::Error> {
+        if T::KIND == ValueKind::Any && is_ron::<D>() {
+            return not_null(path, deserializer);
         }
-        if self.value == Some(true) { turn_on(target) } else { target }
+        deserializer.deserialize_option(Nullable(path, PhantomData))
     }
 }
 
-impl<T> Default for Setting<T> {
-    fn default() -> Self {
-        Self { value: None, doubt: None }
-    }
-}
+/// Reads the field with this path.
+pub(super) struct FieldSeed<'a, T>(pub(super) &'a str, pub(super) PhantomData<T>);
 
-impl<'de, T: Value> Deserialize<'de> for Setting<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if !T::IS_ENUM && is_ron::<D>() {
-            return deserializer.deserialize_any(Reader(PhantomData));
-        }
-        Ok(Option::<NotNull<T>>::deserialize(deserializer)?.map(|field| field.0).unwrap_or_default())
+impl<'de, T: FieldType> DeserializeSeed<'de> for FieldSeed<'_, T> {
+    type Value = T;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<T, D::Error> {
+        T::read(self.0, deserializer)
     }
 }
 
@@ -144,105 +160,67 @@ fn is_ron<D>() -> bool {
 }
 
 /// Reads the fields of a struct variant.
-pub(super) fn fields<'de, T: Value, A: VariantAccess<'de>>(content: A) -> Result<Setting<T>, A::Error> {
-    content.struct_variant(&[], Reader(PhantomData))
+pub(super) fn variant_fields<'de, T: Value, A: VariantAccess<'de>>(
+    path: &str,
+    content: A,
+) -> Result<Option<T>, A::Error> {
+    content.struct_variant(&[], Reader(path, PhantomData))
 }
 
-struct NotNull<T>(Setting<T>);
-
-impl<'de, T: Value> Deserialize<'de> for NotNull<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        if T::IS_ENUM && is_ron::<D>() {
-            return deserializer.deserialize_enum("", &[], Named(PhantomData)).map(Setting::new).map(Self);
-        }
-        deserializer.deserialize_any(Reader(PhantomData)).map(Self)
-    }
-}
-
-/// Reads a field that must have a value, for `deserialize_with`.
-pub(super) fn required<'de, D: Deserializer<'de>, T: Value>(deserializer: D) -> Result<Setting<T>, D::Error> {
-    let NotNull(setting) = NotNull::deserialize(deserializer)?;
-    if setting.value.is_some() { Ok(setting) } else { Err(Error::custom(unexpected::<T>(""))) }
-}
-
-/// Calls a setter if the file has a value for it.
-pub(super) trait With: Sized {
-    fn with<V>(self, field: &str, setting: &Setting<V>, set: impl FnOnce(Self, &V) -> Self) -> Self {
-        self.with_some(setting.get(field), set)
-    }
-
-    fn with_some<V>(self, value: Option<V>, set: impl FnOnce(Self, V) -> Self) -> Self {
-        match value {
-            Some(value) => set(self, value),
-            None => self,
-        }
+/// Never asks for a number or a boolean, because the crate `config` would round a fraction, and turn 20 into `true`.
+fn not_null<'de, T: Value, D: Deserializer<'de>>(path: &str, deserializer: D) -> Result<Option<T>, D::Error> {
+    match T::KIND {
+        ValueKind::Verbatim => deserializer.deserialize_string(VerbatimReader(path, PhantomData)).map(Some),
+        ValueKind::Enum if is_ron::<D>() => deserializer.deserialize_enum("", &[], Named(path, PhantomData)).map(Some),
+        ValueKind::Enum | ValueKind::Any => deserializer.deserialize_any(Reader(path, PhantomData)),
     }
 }
 
-impl<T> With for T {}
+struct Nullable<'a, T>(&'a str, PhantomData<T>);
 
-/// Reads a list that an empty variable clears, for `deserialize_with`.
-pub(super) fn clearable<'de, D: Deserializer<'de>, T: Value + Default>(
-    deserializer: D,
-) -> Result<Setting<T>, D::Error> {
-    let list = Option::<NotNull<T>>::deserialize(deserializer)?;
-    Ok(Setting { value: list.map(|list| list.0.value.unwrap_or_default()), doubt: None })
-}
+impl<'de, T: Value> Visitor<'de> for Nullable<'_, T> {
+    type Value = Option<T>;
 
-/// A struct that derives `Deserialize`, and is a field of another one.
-pub(super) trait Section: DeserializeOwned {
-    /// Completes "expected ..." in an error.
-    const EXPECTED: &str = "a section with fields";
-
-    /// Parses a scalar that stands for the whole section.
-    fn shorthand(_text: &str) -> Option<Self> {
-        None
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in `{}`", T::EXPECTED, self.0)
     }
 
-    /// Like [`Value::doubt`], for that scalar.
-    fn doubt_of_shorthand(_text: &str) -> Option<String> {
-        None
+    fn visit_none<E: Error>(self) -> Result<Option<T>, E> {
+        Ok(None)
+    }
+
+    /// This is `null` below `#[serde(flatten)]`.
+    fn visit_unit<E: Error>(self) -> Result<Option<T>, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<Option<T>, D::Error> {
+        not_null(self.0, content)
     }
 }
 
-impl<T: Section> Value for T {
-    const EXPECTED: &str = <T as Section>::EXPECTED;
-
-    fn parse(text: &str) -> Result<Self, String> {
-        T::shorthand(text).ok_or_else(|| unexpected::<T>(text))
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        T::doubt_of_shorthand(text)
-    }
-
-    fn from_list<'de, A: SeqAccess<'de>>(list: A) -> Result<Self, A::Error> {
-        T::deserialize(SeqAccessDeserializer::new(list))
-    }
-
-    fn from_table<'de, A: MapAccess<'de>>(table: A) -> Result<Self, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(table))
-    }
+struct Variant<'a, T> {
+    path: &'a str,
+    name: &'a str,
+    value: PhantomData<T>,
 }
-
-struct Variant<'a, T>(&'a str, PhantomData<T>);
 
 impl<'de, T: Value> DeserializeSeed<'de> for Variant<'_, T> {
     type Value = T;
 
     fn deserialize<D: Deserializer<'de>>(self, content: D) -> Result<T, D::Error> {
-        T::from_variant(self.0, content)
+        T::from_variant(self.path, self.name, content)
     }
 }
 
 /// Reads an enum of RON.
-struct Named<T>(PhantomData<T>);
+struct Named<'a, T>(&'a str, PhantomData<T>);
 
-impl<'de, T: Value> Visitor<'de> for Named<T> {
+impl<'de, T: Value> Visitor<'de> for Named<'_, T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(T::EXPECTED)
+        write!(f, "{} in `{}`", T::EXPECTED, self.0)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<T, A::Error> {
@@ -253,76 +231,91 @@ impl<'de, T: Value> Visitor<'de> for Named<T> {
         }
 
         let (Identifier::Any(name), content) = variant.variant()?;
-        T::from_ron(&name, content)
+        T::from_ron(self.0, &name, content)
     }
 }
 
-struct Reader<T>(PhantomData<T>);
+struct VerbatimReader<'a, T>(&'a str, PhantomData<T>);
 
-impl<'de, T: Value> Visitor<'de> for Reader<T> {
-    type Value = Setting<T>;
+impl<T: Value> Visitor<'_> for VerbatimReader<'_, T> {
+    type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(T::EXPECTED)
+        write!(f, "a string in `{}`", self.0)
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Setting<T>, E> {
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        parse(self.0, text)
+    }
+}
+
+struct Reader<'a, T>(&'a str, PhantomData<T>);
+
+impl<'de, T: Value> Visitor<'de> for Reader<'_, T> {
+    type Value = Option<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in `{}`", T::EXPECTED, self.0)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Option<T>, E> {
         match text.trim() {
-            "" => Ok(Setting::default()),
-            text => Ok(Setting { value: Some(T::parse(text).map_err(E::custom)?), doubt: T::doubt(text) }),
+            "" => Ok(T::blank()),
+            text => parse(self.0, text).map(Some),
         }
     }
 
-    fn visit_none<E: Error>(self) -> Result<Setting<T>, E> {
-        Ok(Setting::default())
+    fn visit_none<E: Error>(self) -> Result<Option<T>, E> {
+        Ok(None)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<Setting<T>, D::Error> {
+    fn visit_some<D: Deserializer<'de>>(self, content: D) -> Result<Option<T>, D::Error> {
         content.deserialize_any(self)
     }
 
     /// In RON, `()` is a section without fields.
-    fn visit_unit<E: Error>(self) -> Result<Setting<T>, E> {
-        self.visit_map(MapDeserializer::new(empty::<((), ())>())).map_err(|_: E| Error::custom(unexpected::<T>("")))
+    fn visit_unit<E: Error>(self) -> Result<Option<T>, E> {
+        let section = T::from_table(self.0, MapDeserializer::new(empty::<((), ())>()));
+        section.map(Some).map_err(|_: E| invalid(self.0, unexpected::<T>("")))
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Setting<T>, E> {
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Option<T>, E> {
         self.visit_str(&value.to_string())
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Setting<T>, E> {
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Option<T>, E> {
         self.visit_str(&number.to_string())
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Setting<T>, E> {
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Option<T>, E> {
         self.visit_str(&number.to_string())
     }
 
-    fn visit_u128<E: Error>(self, number: u128) -> Result<Setting<T>, E> {
+    fn visit_u128<E: Error>(self, number: u128) -> Result<Option<T>, E> {
         self.visit_str(&number.to_string())
     }
 
-    fn visit_i128<E: Error>(self, number: i128) -> Result<Setting<T>, E> {
+    fn visit_i128<E: Error>(self, number: i128) -> Result<Option<T>, E> {
         self.visit_str(&number.to_string())
     }
 
-    fn visit_f64<E: Error>(self, number: f64) -> Result<Setting<T>, E> {
+    fn visit_f64<E: Error>(self, number: f64) -> Result<Option<T>, E> {
         self.visit_str(&number.to_string())
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Setting<T>, A::Error> {
-        T::from_list(list).map(Setting::new)
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Option<T>, A::Error> {
+        T::from_list(self.0, list).map(Some)
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, table: A) -> Result<Setting<T>, A::Error> {
-        T::from_table(table).map(Setting::new)
+    fn visit_map<A: MapAccess<'de>>(self, table: A) -> Result<Option<T>, A::Error> {
+        T::from_table(self.0, table).map(Some)
     }
 
-    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Setting<T>, A::Error> {
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Option<T>, A::Error> {
         let (tag, content) = tagged.variant::<String>()?;
-        if !T::IS_ENUM {
-            return content.newtype_variant();
+        if T::KIND != ValueKind::Enum {
+            return content.newtype_variant_seed(FieldSeed(self.0, PhantomData));
         }
-        content.newtype_variant_seed(Variant(&tag, PhantomData)).map(Setting::new)
+        content.newtype_variant_seed(Variant { path: self.0, name: &tag, value: PhantomData }).map(Some)
     }
 }

@@ -3,42 +3,58 @@
 use std::time::Duration;
 
 use http::HeaderName;
-use serde::{Deserialize, Deserializer, de::Error};
+use serde::de::MapAccess;
 
 use super::{
+    fields::section,
     list::{Item, is_plain_path},
-    read::{Section, Setting, Value, required, unexpected},
+    read::{Value, ValueKind, switch, unexpected},
 };
 use crate::{
     backend::MAX_NEAR_CACHE_LAG,
     engine::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
     middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
-    monitor::warn_of_setting,
 };
 
-/// Parses the words for a boolean in YAML 1.1 and in the crate `config`.
-fn switch(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "on" | "yes" | "y" => Some(true),
-        "false" | "off" | "no" | "n" => Some(false),
-        _ => None,
-    }
+const QUOTES: [char; 10] = ['"', '\'', '`', '“', '”', '„', '‘', '’', '‚', '«'];
+
+/// The zero-width space, the word joiner and the byte order mark.
+const INVISIBLE: [char; 3] = ['\u{200b}', '\u{2060}', '\u{feff}'];
+
+fn number(text: &str) -> Option<f64> {
+    text.replace('_', "").parse().ok()
 }
 
-/// Parses a number. As in the crate `config`, `off` is 0 and `on` is 1.
-fn number(text: &str) -> Option<f64> {
-    switch(text).map(f64::from).or_else(|| text.replace('_', "").parse().ok())
+/// Parses a number for which `off` can only mean zero.
+fn number_or_off(text: &str) -> Option<f64> {
+    if switch(text) == Some(false) { Some(0.0) } else { number(text) }
+}
+
+/// Refuses a name with the leftovers of an editor, a shell or a loader that splits a variable at its commas. It would look right, but
+/// match nothing.
+pub(super) fn verbatim(text: &str) -> Result<&str, String> {
+    let is_hidden =
+        |letter: char| letter != ' ' && letter.is_whitespace() || letter.is_control() || INVISIBLE.contains(&letter);
+    let opens_list = text.starts_with('[') && (!text.contains(']') || text.contains(QUOTES));
+
+    if text.trim() != text || text.contains(is_hidden) {
+        Err(format!("{text:?} has a space around it, or an invisible character: remove it"))
+    } else if text.starts_with(QUOTES) || text.ends_with(QUOTES) || opens_list {
+        Err(format!("{text:?} has a quote or a bracket around it, which would be a part of the name: remove it"))
+    } else {
+        Ok(text)
+    }
 }
 
 impl Value for bool {
     const EXPECTED: &str = "a boolean such as `true` or `off`";
 
     fn parse(text: &str) -> Result<Self, String> {
-        number(text).map(|number| number != 0.0).ok_or_else(|| unexpected::<Self>(text))
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        (!matches!(number(text)?, 0.0 | 1.0)).then(|| format!("{text:?} counts as `true`: write `true` or `false`"))
+        match number(text) {
+            Some(0.0) => Ok(false),
+            Some(1.0) => Ok(true),
+            _ => switch(text).ok_or_else(|| unexpected::<Self>(text)),
+        }
     }
 }
 
@@ -50,17 +66,15 @@ impl Value for LimitSwitch {
     const EXPECTED: &str = bool::EXPECTED;
 
     fn parse(text: &str) -> Result<Self, String> {
-        bool::parse(text).map(Self)
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        bool::doubt(text).map(|doubt| format!("{doubt}, and set the limit itself as in `max_executions = 20`"))
+        bool::parse(text)
+            .map(Self)
+            .map_err(|cause| format!("{cause}: set the limit itself as in `max_executions = 20`"))
     }
 }
 
 impl Value for Mode {
     const EXPECTED: &str = "one of the modes `on`, `off`, `shadow`";
-    const IS_ENUM: bool = true;
+    const KIND: ValueKind = ValueKind::Enum;
 
     fn parse(text: &str) -> Result<Self, String> {
         match switch(text) {
@@ -79,17 +93,24 @@ impl Value for Time {
     const EXPECTED: &str = "a duration such as \"250ms\" or \"1m 30s\"";
 
     fn parse(text: &str) -> Result<Self, String> {
-        humantime::parse_duration(text).map(Self).map_err(|error| format!("{}: {error}", unexpected::<Self>(text)))
-    }
+        let time = humantime::parse_duration(text).map_err(|error| format!("{}: {error}", unexpected::<Self>(text)))?;
 
-    fn doubt(text: &str) -> Option<String> {
         // No other unit has a capital M.
-        text.contains('M').then(|| {
+        if text.contains('M') {
             let [minutes, months] = ["m", "months"].map(|unit| text.replace('M', unit));
-            format!(
-                "the duration {text:?} is ambiguous, and counts as months: write {minutes:?} for minutes, or {months:?}"
-            )
-        })
+            return Err(format!("{text:?} is ambiguous: write {minutes:?} for minutes, or {months:?}"));
+        }
+
+        // humantime skips spaces between digits, which suits "1 000ms", but would turn "1 30s" into 130 s.
+        let words: Vec<_> = text.split_whitespace().collect();
+        let lacks_unit = |pair: &[&str]| {
+            let digits = pair[1].bytes().take_while(u8::is_ascii_digit).count();
+            pair[0].ends_with(|letter: char| letter.is_ascii_digit()) && !matches!(digits, 0 | 3)
+        };
+        if words.windows(2).any(lacks_unit) {
+            return Err(format!("{text:?} is ambiguous: give each number a unit, as in \"1m 30s\""));
+        }
+        Ok(Self(time))
     }
 }
 
@@ -101,15 +122,12 @@ impl Value for Count {
     const EXPECTED: &str = "a whole number such as 256";
 
     fn parse(text: &str) -> Result<Self, String> {
-        // The crate `config` rounds fractions, so released files may contain them.
-        let rounded = || number(text).filter(|number| *number >= 0.0).map(|number| number.round() as usize);
-        text.parse().ok().or_else(rounded).map(Self).ok_or_else(|| unexpected::<Self>(text))
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        let number = number(text)?;
-        (switch(text).is_some() || number.round() != number)
-            .then(|| format!("{text:?} counts as {}: write the whole number that you mean", number.round()))
+        if text.ends_with(".000") {
+            return Err(format!("{text:?} is ambiguous: write the number without a point"));
+        }
+        let whole = || number(text).filter(|number| *number >= 0.0 && number.round() == *number);
+        let count = text.parse().ok().or_else(|| whole().map(|number| number as usize));
+        count.map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
 }
 
@@ -124,7 +142,7 @@ impl Size {
 
         let unit = unit.to_ascii_lowercase();
         let factor: u64 = match unit.strip_suffix('b').unwrap_or(&unit) {
-            "" => 1,
+            "" if amount.fract() == 0.0 => 1,
             "k" => 1_000,
             "m" => 1_000_000,
             "g" => 1_000_000_000,
@@ -146,10 +164,6 @@ impl Value for Size {
         let bytes = Count::parse(text).ok().map(|bytes| Self(bytes.0));
         bytes.or_else(|| Self::with_unit(text)).ok_or_else(|| unexpected::<Self>(text))
     }
-
-    fn doubt(text: &str) -> Option<String> {
-        Count::doubt(text)
-    }
 }
 
 /// The size of something that zero turns off, so `off` means what it says. For a limit, it could also mean "unlimited".
@@ -160,11 +174,7 @@ impl Value for Capacity {
     const EXPECTED: &str = Size::EXPECTED;
 
     fn parse(text: &str) -> Result<Self, String> {
-        Size::parse(text).map(|size| Self(size.0))
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        Size::doubt(text).filter(|_| switch(text) != Some(false))
+        if switch(text) == Some(false) { Ok(Self(0)) } else { Size::parse(text).map(|size| Self(size.0)) }
     }
 }
 
@@ -178,10 +188,6 @@ impl Value for Share {
     fn parse(text: &str) -> Result<Self, String> {
         number(text).filter(|share| Sample::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
-
-    fn doubt(text: &str) -> Option<String> {
-        switch(text)?.then(|| format!("{text:?} counts as 1, which is all keys: write a share such as 0.1"))
-    }
 }
 
 /// Unlike a [`Share`], it may be zero.
@@ -192,17 +198,12 @@ impl Value for ShareOfHits {
     const EXPECTED: &str = "a share: use a number from 0 to 1, such as 0.01";
 
     fn parse(text: &str) -> Result<Self, String> {
-        number(text).filter(|share| VerifiedShare::is_valid(*share)).map(Self).ok_or_else(|| unexpected::<Self>(text))
-    }
-
-    fn doubt(text: &str) -> Option<String> {
-        switch(text)?.then(|| {
-            format!("{text:?} counts as 1, so 100 % of the hits can run the handler: write a share such as 0.01")
-        })
+        let share = number_or_off(text).filter(|share| VerifiedShare::is_valid(*share));
+        share.map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
 }
 
-/// Unlike the other shares, it cannot be `true`, which would mean the whole TTL.
+/// The share of the TTL by which jitter may shorten it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ShareOfTtl(pub(super) f64);
 
@@ -210,7 +211,7 @@ impl Value for ShareOfTtl {
     const EXPECTED: &str = "a share: use a number from 0 to 1, such as 0.1";
 
     fn parse(text: &str) -> Result<Self, String> {
-        let share = number(text).filter(|share| Jitter::is_valid(*share) && switch(text) != Some(true));
+        let share = number_or_off(text).filter(|share| Jitter::is_valid(*share));
         share.map(Self).ok_or_else(|| unexpected::<Self>(text))
     }
 }
@@ -230,10 +231,6 @@ macro_rules! bounded {
                 let is_valid: fn($inner) -> bool = $is_valid;
                 if is_valid(value) { Ok(Self(value)) } else { Err(format!("{text:?} {}", $remedy)) }
             }
-
-            fn doubt(text: &str) -> Option<String> {
-                <$read>::doubt(text)
-            }
         }
     };
 }
@@ -249,101 +246,52 @@ bounded!(
 bounded!(MaxCount(Count => usize), |count| count > 0, "admits nothing: use a nonzero number, or leave the field out");
 bounded!(MaxSize(Size => usize), |bytes| bytes > 0, "leaves no room: use a nonzero size, or leave the field out");
 
-/// Defines an item of a list, which `$read` reads, and for which `$is_valid` holds.
-macro_rules! checked {
-    ($name:ident($inner:ty), $read:path, $is_valid:expr, $remedy:literal) => {
+/// Defines a string that is read as it was written, and for which `$is_valid` holds.
+macro_rules! named {
+    ($(#[$attribute:meta])* $name:ident, $is_valid:expr, $expected:literal) => {
+        $(#[$attribute])*
         #[derive(Clone, Debug)]
-        pub(super) struct $name(pub(super) $inner);
+        pub(super) struct $name(pub(super) String);
 
-        impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let value = $read(deserializer)?;
-                let is_valid: fn(&$inner) -> bool = $is_valid;
-                if is_valid(&value) { Ok(Self(value)) } else { Err(D::Error::custom(format!("{value:?} {}", $remedy))) }
+        impl Value for $name {
+            const EXPECTED: &str = $expected;
+            const KIND: ValueKind = ValueKind::Verbatim;
+
+            fn parse(text: &str) -> Result<Self, String> {
+                let is_valid: fn(&str) -> bool = $is_valid;
+                if is_valid(verbatim(text)?) { Ok(Self(text.to_owned())) } else { Err(unexpected::<Self>(text)) }
             }
         }
     };
 }
 
-checked!(
-    Header(String),
-    String::deserialize,
-    |name| HeaderName::try_from(name).is_ok(),
-    "is not a header name such as \"accept-language\""
-);
-checked!(
-    Cookie(String),
-    String::deserialize,
-    |name| is_cookie_name(name),
-    "is not a cookie name such as \"_ga\" or \"_ga_*\""
-);
-checked!(
-    PathPattern(String),
-    String::deserialize,
-    |path| is_path_pattern(path),
-    "is not a pattern such as \"/users/{id}\""
-);
-checked!(
-    Method(String),
-    String::deserialize,
-    |path| is_method_pattern(path),
-    "is not a method such as \"/hello.Greeter/Say*\""
-);
-checked!(
-    Code(u32),
-    code,
-    |code| is_shareable_code(*code),
-    "is not a status code that can be shared: use 3, 5, 6, 9, 11 or 12"
-);
-#[cfg(feature = "idempotency")]
-checked!(ErrorStatus(u32), code, |status| (400..600).contains(status), "is not the status of an error: use 400 to 599");
+named!(Header, |name| HeaderName::try_from(name).is_ok(), "a header name such as \"accept-language\"");
+named!(Cookie, is_cookie_name, "a cookie name such as \"_ga\" or \"_ga_*\"");
+named!(PathPattern, is_path_pattern, "a pattern such as \"/users/{id}\"");
+named!(Method, is_method_pattern, "a method such as \"/hello.Greeter/Say*\"");
+named!(IgnoredParameter, |_| true, "a query parameter");
+named!(KeptParameter, |_| true, "a query parameter");
+named!(Application, |name| !name.is_empty(), "a name: name your application, such as \"shop\"");
+named!(Resource, |name| !name.is_empty(), "a name: name the resource that the limit protects, such as \"postgres\"");
+named!(SpoolDir, |path| !path.is_empty(), "a directory: write \".\" for the working directory, or leave the field out");
 
-/// A query parameter in `only_query`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(transparent)]
-pub(super) struct KeptParameter(pub(super) String);
+impl Item for Header {}
 
-/// A header that identifies a user. A header in the key is different: it stops causing a bypass, so a guess could share more.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(transparent)]
-pub(super) struct IdentityHeader(pub(super) Header);
-
-impl Item for KeptParameter {
-    const SEPARATES_REQUESTS: bool = true;
-    const IS_ALLOWLIST: bool = true;
-
-    fn name(&self) -> Option<&str> {
-        Some(&self.0)
-    }
-}
-
-impl Item for IdentityHeader {
-    const SEPARATES_REQUESTS: bool = true;
-
-    fn name(&self) -> Option<&str> {
-        Some(&self.0.0)
-    }
-}
-
-impl Item for String {
-    fn name(&self) -> Option<&str> {
-        Some(self)
-    }
-}
-
-impl Item for Header {
-    fn name(&self) -> Option<&str> {
-        Some(&self.0)
-    }
-}
-
-impl Item for Cookie {
-    fn name(&self) -> Option<&str> {
-        Some(&self.0)
-    }
-}
+impl Item for Cookie {}
 
 impl Item for Method {}
+
+impl Item for IgnoredParameter {}
+
+impl Item for KeptParameter {
+    /// A loader that splits variables at commas turns an empty one into `[""]`, which would drop the whole query from the key.
+    fn check(names: &[Self]) -> Result<(), String> {
+        if names.iter().all(|name| name.0.is_empty()) {
+            return Err("all its items are empty: name them, or leave the field out".to_owned());
+        }
+        Ok(())
+    }
+}
 
 impl Item for PathPattern {
     fn is_plain(text: &str) -> bool {
@@ -351,62 +299,70 @@ impl Item for PathPattern {
     }
 }
 
+/// Defines a status code for which `$is_valid` holds.
+macro_rules! status {
+    ($name:ident, $is_valid:expr, $expected:literal) => {
+        #[derive(Clone, Copy, Debug)]
+        pub(super) struct $name(pub(super) u32);
+
+        impl Value for $name {
+            const EXPECTED: &str = $expected;
+
+            fn parse(text: &str) -> Result<Self, String> {
+                let is_valid: fn(u32) -> bool = $is_valid;
+                let code = Count::parse(text).ok().and_then(|code| code.0.try_into().ok());
+                code.filter(|code| is_valid(*code)).map(Self).ok_or_else(|| unexpected::<Self>(text))
+            }
+        }
+    };
+}
+
+status!(Code, is_shareable_code, "a status code that can be shared: use 3, 5, 6, 9, 11 or 12");
+#[cfg(feature = "idempotency")]
+status!(ErrorStatus, |status| (400..600).contains(&status), "the status of an error: use 400 to 599");
+
 impl Item for Code {
-    fn is_plain(text: &str) -> bool {
-        text.parse::<u32>().is_ok()
-    }
+    const IS_CLEARABLE: bool = true;
+    /// `0` is the code `OK`, and no other keyword is a code.
+    const KEYWORDS: &[&str] = &[];
 }
 
 #[cfg(feature = "idempotency")]
-impl Item for ErrorStatus {
-    fn is_plain(text: &str) -> bool {
-        Code::is_plain(text)
+impl Item for ErrorStatus {}
+
+/// A limit of executions: a number, or a table with the name under which layers and groups share it.
+#[derive(Clone, Debug)]
+pub(super) struct Executions {
+    name: Option<Resource>,
+    executions: MaxCount,
+}
+
+section! {
+    struct NamedExecutions {
+        name: Resource,
+        executions: MaxCount,
     }
 }
 
-fn code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
-    let code: Setting<Count> = required(deserializer)?;
-    Ok(code.get("status code").and_then(|code| code.0.try_into().ok()).unwrap_or(u32::MAX))
-}
-
-/// A limit of executions: a number, or a table with the name under which layers and groups share it.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Executions {
-    #[serde(deserialize_with = "name")]
-    name: Option<String>,
-    #[serde(deserialize_with = "executions")]
-    executions: usize,
-}
-
-/// In a table, the name is required.
-fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    String::deserialize(deserializer).map(Some)
-}
-
-fn executions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
-    let limit: Setting<Executions> = required(deserializer)?;
-    Ok(limit.get("max_executions").map_or(1, |limit| limit.executions))
-}
-
-impl Section for Executions {
+impl Value for Executions {
     const EXPECTED: &str = "a number above 0, or the fields `name` and `executions`";
 
-    fn shorthand(text: &str) -> Option<Self> {
-        // Unlike a `Count`, it refuses `true`, which would run one execution at a time.
-        let executions = text.replace('_', "").parse().ok().filter(|executions| *executions > 0)?;
-        Some(Self { name: None, executions })
+    fn parse(text: &str) -> Result<Self, String> {
+        let executions = MaxCount::parse(text).map_err(|_| unexpected::<Self>(text))?;
+        Ok(Self { name: None, executions })
+    }
+
+    fn from_table<'de, A: MapAccess<'de>>(path: &str, table: A) -> Result<Self, A::Error> {
+        let NamedExecutions { name, executions } = NamedExecutions::from_table(path, table)?;
+        Ok(Self { name: Some(name), executions })
     }
 }
 
 impl From<&Executions> for ExecutionLimit {
     fn from(limit: &Executions) -> Self {
-        let Some(name) = &limit.name else { return limit.executions.into() };
-        if name.is_empty() {
-            warn_of_setting(
-                "the `name` of `max_executions` is empty: name the resource that it protects, such as \"postgres\"",
-            );
+        match &limit.name {
+            Some(name) => Self::named(name.0.as_str(), limit.executions.0),
+            None => limit.executions.0.into(),
         }
-        Self::named(name.as_str(), limit.executions)
     }
 }

@@ -140,129 +140,155 @@ async fn shares(file: Value, requests: [(&str, &[(&str, &str)]); 2]) -> bool {
     is_hit(&send(&app, second).await)
 }
 
-/// Fails if two searches share a page, or if the warning is missing or repeated for each request.
-#[tokio::test(start_paused = true)]
-async fn ambiguous_only_query_keeps_searches_apart() {
-    let log = Log::install();
-    let lists = [
-        r#"["q", "page"]"#,
-        "[q,page]",
-        "[q]",
-        "[ids[],q]",
-        "'q,page'",
-        "{q}",
-        "q page",
-        "q;page",
-        "q|page",
-        "q&page",
-        "- q\n- page",
-    ];
-    let others = ["off", "False", "null", "None", "~", "0", "\"\"", "${NAMES}", "$NAMES", "?q=", "q+page", "%71"];
-    // The last is `[q,page]` from a loader that splits variables at commas itself.
-    for form in lists.iter().chain(&others).map(|form| json!(form)).chain([json!(["[q", "page]"])]) {
-        let file = json!({ "key": { "only_query": form } });
-        assert!(!shares(file, [("/?q=tea", &[]), ("/?q=jam", &[])]).await, "{form}");
-        log.assert(&[&["WARN", "`key.only_query`"]]);
-    }
-    for form in lists {
-        let file = json!({ "key": { "only_query": form } });
-        assert!(shares(file, [("/?q=tea", &[]), ("/?q=tea&utm=1", &[])]).await, "{form}");
-    }
+#[track_caller]
+fn assert_refused(error: fn(Value) -> String, field: &str, value: &Value, remedy: &str) {
+    let error = error(file_with(field, value.clone()));
+    assert!(error.starts_with(&format!("invalid `{field}`: ")) && error.contains(remedy), "{value}: {error}");
 }
 
-/// Fails if a guess at what was meant shares a response that the literal reading keeps apart.
-#[tokio::test(start_paused = true)]
-async fn ambiguous_list_never_shares_more() {
-    let log = Log::install();
-    for (section, field, form, uri, headers) in [
-        ("key", "only_query", "first name", "/?first+name=ada", &[][..]),
-        ("key", "only_query", "off", "/?off=10", &[]),
-        ("key", "ignore_query", "[a,b]", "/?a=1", &[]),
-        ("key", "ignore_forwarded", "'x-host'", "/", &[("x-host", "a")]),
-        ("identity", "ignore_cookies", "[a,b]", "/", &[("cookie", "a=1")]),
-        ("identity", "ignore_headers", "cookie|x-a", "/", &[("cookie", "a=1")]),
-        ("identity", "headers", "'x-a,x-b'", "/", &[("x-a", "ada")]),
-    ] {
-        assert!(!shares(json!({ section: { field: form } }), [("/", &[]), (uri, headers)]).await, "{field}");
-        // A request that bypasses has its own warning.
-        let name = format!("`{section}.{field}`");
-        assert_eq!(log.take().iter().filter(|line| line.contains(&name)).count(), 1, "{name}");
-    }
-}
-
+/// Fails if a list loads that would drop `q` from the key, so that two searches would share a response.
 #[test]
-fn only_ambiguous_lists_are_logged() {
-    let log = Log::install();
-    let http: fn(Value) = |file| drop(layer().settings(&read(file)));
-    let grpc: fn(Value) = |file| drop(GrpcSingleflightLayer::new(Memory::new(), "test").settings(&read(file)));
-    for (apply, field, ambiguous, plain) in [
-        (http, "key.only_query", "[]", json!("ids[], filter[a][b], page[*, $top, dc:title, größe, n")),
-        (http, "key.only_query", ",", json!(["first name", "a,b", "a;b", "[0]"])),
-        (http, "key.only_query", "no", json!([])),
-        (http, "key.ignore_query", "off", json!(["off"])),
-        (http, "key.headers", "null", json!("x-a, x-b,")),
-        (http, "key.path_patterns", "/a;/b/{_id}", json!("/a;v=1/{_id}, /b/{*_rest}")),
-        (http, "key.path_patterns", "/a /b/{_id}", json!("/a")),
-        (http, "http_caching.targeted_headers", "none", json!("cdn-cache-control")),
-        (http, "invalidation.rules", "/a=/b|/c", json!("PUT /a/{id} = /a, /b; POST /b=")),
-        (grpc, "methods", "/a.B/Get;List", json!("/a.B/Get*, /a.B/List")),
-        (grpc, "share_streams", "/a.B/{Get}", json!("/a.B/*")),
-        (grpc, "writes", "/a.B/Set;Add", json!("/a.B/Set, /a.B/Add")),
-        (grpc, "metadata", "'x-a'", json!("x-a")),
-        (grpc, "invalidation.rules", "/a.B/Set=/a.B/Get List", json!("/a.B/Set = /a.B/Get, /a.B/List; /a.B/Add=")),
+fn ambiguous_only_query_is_refused() {
+    let separators =
+        json!([r#"["q", "page"]"#, "[ids[],q]", "{q}", "q page", "q;page", "q|page", "q&page", "- q\n- page"]);
+    let others = json!(["${NAMES}", "$NAMES", "?q=", "q+page", "%71", "q # the search"]);
+    // The lists come from a loader that splits variables at commas itself, or from YAML with curly quotes.
+    let leftovers = json!([
+        "[q,page]",
+        "'q,page'",
+        "\"\"",
+        "“q”",
+        ["[q", "page]"],
+        ["“q”"],
+        ["[\"q\"]"],
+        ["page", "q'"],
+        ["page", " q"],
+        ["q\u{200b}"]
+    ]);
+    let no_names = json!(["off", "False", "null", "None", "~", "0", ",", false, [""]]);
+
+    for (forms, remedy) in [
+        (separators, ""),
+        (others, "separate the items with `,`"),
+        (leftovers, "remove it"),
+        (no_names, "or leave the field out"),
     ] {
-        apply(file_with(field, plain));
-        log.assert(&[]);
-        apply(file_with(field, json!(ambiguous)));
-        let warning = ["WARN", &format!("`{field}`")];
-        if ambiguous == "/a=/b|/c" {
-            log.assert(&[&warning, &["WARN", "does not have axum's syntax"]]);
-        } else {
-            log.assert(&[&warning]);
+        for form in forms.as_array().unwrap() {
+            assert_refused(error::<LayerSettings>, "key.only_query", form, remedy);
         }
     }
 }
 
-/// Fails if a switch in place of a number, or a number in place of a switch, is refused or applied without a word about its field.
+/// Fails if an item of a real list is split or dropped, or if a string keeps the spaces around its items.
+#[tokio::test(start_paused = true)]
+async fn only_query_keeps_the_names_that_it_lists() {
+    for (form, uri) in [
+        (json!(["first name"]), "/?first+name=ada"),
+        (json!(["off"]), "/?off=10"),
+        (json!(["a,b"]), "/?a,b=1"),
+        (json!("q, ids[]"), "/?ids%5B%5D=1"),
+        (json!(" page,\u{a0}q ,\r\n"), "/?q=tea"),
+    ] {
+        let file = file_with("key.only_query", form);
+        assert!(!shares(file.clone(), [("/", &[]), (uri, &[])]).await, "{file}");
+        assert!(shares(file.clone(), [(uri, &[]), (&format!("{uri}&utm=1"), &[])]).await, "{file}");
+    }
+}
+
+/// Applies a valid file, and returns the error of an invalid one.
+type Loader = (fn(Value), fn(Value) -> String);
+
+const HTTP: Loader = (|file| drop(layer().settings(&read(file))), error::<LayerSettings>);
+const GRPC: Loader =
+    (|file| drop(GrpcSingleflightLayer::new(Memory::new(), "test").settings(&read(file))), error::<GrpcSettings>);
+const GROUP: Loader =
+    (|file| drop(Group::<u8>::new(Memory::new(), "test").settings(&read(file))), error::<GroupSettings>);
+
 #[test]
-fn confused_share_or_switch_loads_and_warns() {
+fn only_ambiguous_lists_are_refused() {
+    let log = Log::install();
+    for ((apply, error), field, ambiguous, plain) in [
+        (HTTP, "key.only_query", "[]", json!("ids[], filter[a][b], page[*, $top, dc:title, größe, n")),
+        (HTTP, "key.only_query", ",", json!(["first name", "a,b", "a;b", "[0]"])),
+        (HTTP, "key.only_query", "no", json!([])),
+        (HTTP, "key.ignore_query", "off", json!(["off"])),
+        (HTTP, "key.headers", "null", json!("x-a, x-b,")),
+        (HTTP, "key.ignore_forwarded", "'x-host'", json!("x-host")),
+        (HTTP, "key.path_patterns", "/a;/b/{_id}", json!("/a;v=1/{_id}, /b/{*_rest}")),
+        (HTTP, "key.path_patterns", "/a /b/{_id}", json!("/a")),
+        (HTTP, "identity.headers", "'x-a,x-b'", json!("x-a,x-b")),
+        (HTTP, "identity.ignore_headers", "cookie|x-a", json!("x-a")),
+        (HTTP, "identity.ignore_cookies", "[a,b]", json!("a,b")),
+        (HTTP, "http_caching.targeted_headers", "none", json!("cdn-cache-control")),
+        (HTTP, "invalidation.rules", "/a=/b|/c", json!("PUT /a/{id} = /a, /b; POST /b=")),
+        (HTTP, "invalidation.rules", "/a=/b\u{200b}", json!([" /a = /b "])),
+        (GRPC, "methods", "/a.B/Get;List", json!("/a.B/Get*, /a.B/List")),
+        (GRPC, "share_streams", "/a.B/{Get}", json!("/a.B/*")),
+        (GRPC, "writes", "/a.B/Set;Add", json!("/a.B/Set, /a.B/Add")),
+        (GRPC, "metadata", "'x-a'", json!("x-a")),
+        (GRPC, "share_codes", "3.4", json!([3.0, "5"])),
+        (GRPC, "invalidation.rules", "/a.B/Set=/a.B/Get List", json!("/a.B/Set = /a.B/Get, /a.B/List; /a.B/Add=")),
+    ] {
+        apply(file_with(field, plain));
+        log.assert(&[]);
+        assert_refused(error, field, &json!(ambiguous), "");
+    }
+}
+
+/// Fails if a switch loads in place of a number, or a number in place of a switch.
+#[test]
+fn confused_share_or_switch_is_refused() {
     const SWITCHES: &str = "cache_status stream_followers share_streams key.sort_query key.host key.ignore_host \
         identity.rfc9111_authorization invalidation.everything invalidation.expiring http_caching http_caching.cache_errors \
         http_caching.store_no_cache http_caching.cache_ranges http_caching.cache_post http_caching.normalize_headers \
         http_caching.request_directives";
 
-    let log = Log::install();
-    let http: fn(Value) = |file| drop(layer().settings(&read(file)));
-    let grpc: fn(Value) = |file| drop(GrpcSingleflightLayer::new(Memory::new(), "test").settings(&read(file)));
-    let group: fn(Value) = |file| drop(Group::<u8>::new(Memory::new(), "test").settings(&read(file)));
-
     // The values that are confused, and those that are plain.
     let share = &[json!([true, "on", "Yes"]), json!([1, 0.01])];
-    let switch = &[json!([20, "0.5", -1]), json!([true, "off", 1, 0])];
-    let count = &[json!([true, "off"]), json!([0, 1])];
+    let switch = &[json!([20, "0.5", -1, "nan"]), json!([true, "off", 1, 0, 1.0])];
+    let count = &[json!([true, "off", 7.6, "10.000"]), json!([0, 1, 20.0, "20.0", "1e3"])];
     let optional = &[json!([true]), json!(["off", 0])];
-    for (apply, fields, [confused, plain], remedy) in [
-        (http, "verify shadow_sample", share, "such as 0."),
-        (grpc, "verify shadow_sample", share, "such as 0."),
-        (group, "shadow_sample", share, "such as 0."),
-        (http, SWITCHES, switch, "`true` or `false`"),
-        (grpc, "cache_status key.ignore_host invalidation.expiring", switch, "`true` or `false`"),
-        (group, "hedge", switch, "`true` or `false`"),
-        (http, "limit_bypassed", switch, "`max_executions = "),
-        (grpc, "limit_bypassed", switch, "`max_executions = "),
-        (http, "limits.max_detached", count, "whole number"),
-        (http, "verify limits.max_spooled", optional, "write"),
+
+    let log = Log::install();
+    for ((apply, error), fields, [confused, plain], remedy) in [
+        (HTTP, "verify shadow_sample", share, "such as 0."),
+        (GRPC, "verify shadow_sample", share, "such as 0."),
+        (GROUP, "shadow_sample", share, "such as 0."),
+        (HTTP, SWITCHES, switch, "`true`"),
+        (GRPC, "cache_status key.ignore_host invalidation.expiring", switch, "`true`"),
+        (GROUP, "hedge", switch, "`true`"),
+        (HTTP, "limit_bypassed", switch, "`max_executions = "),
+        (GRPC, "limit_bypassed", switch, "`max_executions = "),
+        (HTTP, "limits.max_detached", count, "number"),
+        (HTTP, "verify ttl_jitter limits.max_spooled", optional, "such as"),
     ] {
         for field in fields.split(' ') {
             plain.as_array().unwrap().iter().for_each(|value| apply(file_with(field, value.clone())));
             log.assert(&[]);
 
-            for value in confused.as_array().unwrap() {
-                apply(file_with(field, value.clone()));
-                log.assert(&[&["WARN", &format!("`{field}`"), remedy]]);
-            }
+            confused.as_array().unwrap().iter().for_each(|value| assert_refused(error, field, value, remedy));
         }
     }
+}
+
+/// Fails if the items of a list are assigned to the fields in their order, or if the content of a variant is ignored.
+#[test]
+fn value_of_the_wrong_shape_is_refused() {
+    for (field, value, remedy) in [
+        ("key", json!(["x-plan"]), "name the fields, which are `headers`"),
+        ("ttl", json!(["5s"]), "a duration such as"),
+        ("ttl", json!({ "secs": 5 }), "a duration such as"),
+        ("mode.off", json!(false), "only the name"),
+        ("mode.shadow", json!({ "sample": 0.1 }), "only the name"),
+        ("limits.overload.bypass", json!(false), "only the name"),
+    ] {
+        assert_refused(error::<LayerSettings>, field, &value, remedy);
+    }
+
+    let error = error::<LayerSettings>(file_with("key.headers", json!([1])));
+    assert!(error.contains("expected a string in `key.headers`"), "{error}");
+    let error = serde_json::from_str::<LayerSettings>(r#"{ "ttl": null, "ttl": "1s" }"#).unwrap_err();
+    assert!(error.to_string().contains("duplicate field `ttl`"), "{error}");
 }
 
 /// Fails if a switch that cannot work is silent, or if the order of the settings causes a warning.
@@ -321,6 +347,8 @@ fn mistakes_are_errors_with_a_remedy() {
         (group(json!({ "lease_ttl": "1ms" })), "at least 10ms"),
         (backend(json!({ "address": "memory://" })), "missing field `application`"),
         (backend(memory("breaker_pause", json!("0s"))), "use more than zero"),
+        (backend(memory("outage_cache", json!({ "ttl": "1s" }))), "missing field `outage_cache.bytes`"),
+        (http(json!({ "\u{feff}ttl": "5s" })), "unknown field `\\u{feff}ttl`"),
         (backend(memory("inline_limit", json!(0))), "nonzero"),
     ] {
         assert!(error.contains(expected), "{error}");

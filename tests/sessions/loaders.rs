@@ -10,8 +10,7 @@ use std::{
     time::Duration,
 };
 
-use serde::de::DeserializeOwned;
-use support::log::Log;
+use serde::{Deserialize, de::DeserializeOwned};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::{
     ExecutionLimit, Group, GrpcSingleflightLayer, HttpCaching, IdempotencyLayer, Identity, Limits, Mode, Overload,
@@ -30,7 +29,7 @@ fn load<T: DeserializeOwned>(fields: Fields<'_>) -> Vec<(&'static str, Result<T,
     }
     let literal = |text: &str| match serde_json::from_str::<serde_json::Value>(text) {
         Ok(_) => text.to_owned(),
-        Err(_) => format!("{text:?}"),
+        Err(_) => serde_json::to_string(text).unwrap(),
     };
 
     let toml: String = fields.iter().map(|(path, text)| format!("{path} = {}\n", literal(text))).collect();
@@ -147,7 +146,7 @@ fn lists_are_split_at_commas() {
     assert_layer(&[("identity.headers", "x-a, x-b,"), ("identity.ignore_cookies", "_ga")], layer().identity(identity));
 
     let grpc = || GrpcSingleflightLayer::new(Memory::new(), "grpc");
-    for (text, codes) in [("3, 5", &[3, 5][..]), ("5", &[5])] {
+    for (text, codes) in [("3, 5", &[3, 5][..]), ("5", &[5]), ("0", &[0])] {
         let expected = grpc().share_codes(codes.iter().copied());
         assert_reads(&[("share_codes", text)], |settings: &GrpcSettings| grpc().settings(settings), expected);
     }
@@ -184,41 +183,104 @@ fn mistakes_name_their_cause() {
     }
 }
 
+#[track_caller]
+fn assert_refused<S: DeserializeOwned + Debug>(fields: Fields<'_>, remedy: &str) {
+    for (loader, settings) in load::<S>(fields) {
+        let error = settings.expect_err(loader);
+        assert!(error.contains(&format!("invalid `{}`: ", fields[0].0)) && error.contains(remedy), "{loader}: {error}");
+    }
+}
+
+/// Fails if a loader converts a value, as `config` does when it is asked for a number or a boolean, or if an error lacks its field.
 #[test]
-fn doubtful_values_warn_when_applied() {
-    let log = Log::install();
-    for (name, text, parts) in [
-        ("ttl", "5M", &["WARN", "\"5m\"", "\"5months\""][..]),
-        ("limits.lease_ttl", "5M", &["\"5months\""]),
-        ("limits.overload.refuse.retry_after", "5M", &["\"5months\""]),
-        ("limits.spool_dir", "", &["`spool_dir` is empty"]),
-        ("limits.max_waiters", "true", &["counts as 1"]),
+fn ambiguous_values_are_refused_with_their_field() {
+    for (name, text, remedy) in [
+        ("ttl", "5M", "\"5m\" for minutes, or \"5months\""),
+        ("ttl", "1 30s", "give each number a unit"),
+        ("limits.lease_ttl", "5M", "\"5months\""),
+        ("limits.overload.refuse.retry_after", "5M", "\"5months\""),
+        ("limits.spool_dir", "", "\".\" for the working directory"),
+        ("limits.max_waiters", "true", "a whole number"),
+        ("limits.max_detached", "off", "a whole number"),
+        ("limits.max_body", "7.6", "a size such as"),
+        ("limits.max_body", "7.6B", "a size such as"),
+        ("verify", "true", "such as 0.01"),
+        ("limit_bypassed", "20", "`max_executions = 20`"),
+        ("key.only_query", "q page", "separate the items with `,`"),
+        ("key.only_query", "q;page", "separate the items with `,`"),
     ] {
-        for (_, settings) in load(&[(name, text)]) {
-            log.assert(&[]);
-            let _ = layer().settings(&settings.unwrap());
-            log.assert(&[parts]);
-        }
+        assert_refused::<LayerSettings>(&[(name, text)], remedy);
+    }
+    assert_refused::<LayerSettings>(&[("max_executions.name", ""), ("max_executions.executions", "2")], "\"postgres\"");
+    assert_refused::<BackendSettings>(&[("application", ""), ("address", "memory://")], "\"shop\"");
+}
+
+/// Fails if what an editor, a shell or a locale leaves in a value changes its meaning.
+#[test]
+fn typed_values_are_clean_or_refused() {
+    for (name, typed, clean) in [
+        ("ttl", " 1m\u{a0}30s \r", "90s"),
+        ("ttl", "1 000 ms", "1s"),
+        ("mode", "SHADOW\r", "shadow"),
+        ("limits.max_body", "64\u{a0}MB ", "64000000"),
+        ("identity.headers", "X-A,\u{a0}X-B, \r", "x-a,x-b"),
+    ] {
+        let (_, clean) = load(&[(name, clean)]).remove(0);
+        assert_layer(&[(name, typed)], layer().settings(&clean.unwrap()));
     }
 
-    for (_, settings) in load::<BackendSettings>(&[("address", "memory://"), ("application", "")]) {
-        settings.unwrap().connect_lazy().unwrap();
-        log.assert(&[&["`application` is empty"]]);
+    for (name, typed, cause) in [
+        ("ttl", "1,5s", "is not a duration"),
+        ("ttl", "5S", "unknown time unit"),
+        ("ttl", "“5s”", "is not a duration"),
+        ("ttl", "\u{feff}5s", "\\u{feff}"),
+        ("verify", "0,01", "such as 0.01"),
+        ("cache_status", "'on'", "is not a boolean"),
+        ("limits.max_waiters", "1,000", "a whole number"),
+        ("limits.max_body", "1,5GiB", "a size such as"),
+        ("limits.spool_dir", "'/var/spool'", "has a quote"),
+        ("key.only_query", "“q,page”", "has a quote"),
+        ("key.only_query", "q\u{200b}", "invisible character"),
+    ] {
+        assert_refused::<LayerSettings>(&[(name, typed)], cause);
     }
 
-    assert_layer(&[("ttl", "5months")], layer().ttl(secs(5 * 2_630_016)));
-    log.assert(&[]);
+    // Docker's `--env-file` keeps quotes, and a file from Windows can leave a carriage return.
+    for (application, cause) in [("\"shop\"", "has a quote"), ("shop\r", "invisible character")] {
+        let variables = [("ADDRESS", "memory://"), ("APPLICATION", application)];
+        let error = envy::from_iter::<_, BackendSettings>(variables.map(|(name, text)| (name.into(), text.into())));
+        assert!(error.unwrap_err().to_string().contains(cause), "{application:?}");
+    }
+}
+
+/// Fails if a flattened type takes the fields of the application for its own, or does not name the field of an error.
+#[test]
+fn flattened_settings_are_read_beside_other_fields() {
+    #[derive(Debug, Deserialize)]
+    struct Flattened {
+        region: String,
+        #[serde(flatten)]
+        layer: LayerSettings,
+    }
+
+    let apply = |file: &Flattened| (file.region.clone(), layer().settings(&file.layer));
+    let fields = [("region", "eu"), ("ttl", "5s"), ("mode", "off"), ("max_executions", "20"), ("settle", "")];
+    assert_reads(&fields, apply, ("eu".to_owned(), layer().ttl(secs(5)).mode(Mode::Off).max_executions(20)));
+    assert_refused::<Flattened>(&[("limits.max_waiters", "7.6"), ("region", "eu")], "a whole number");
+
+    let file: Flattened = serde_norway::from_str("region: eu\nttl:\nhttp_caching:").unwrap();
+    assert_eq!(format!("{:?}", apply(&file).1), format!("{:?}", layer()));
 }
 
 /// Fails if a spelling that only one loader has is lost.
 #[test]
-fn released_spellings_keep_their_meaning() {
+fn spellings_of_one_loader_keep_their_meaning() {
     let yaml = |file| serde_norway::from_str::<LayerSettings>(file).unwrap();
     let config = |name, value: config::Value| {
         config::Config::builder().set_override(name, value).unwrap().build().unwrap().try_deserialize().unwrap()
     };
     for (settings, expected) in [
-        (yaml("ttl: 5M"), layer().ttl(secs(5 * 2_630_016))),
+        (yaml("ttl: 5months"), layer().ttl(secs(5 * 2_630_016))),
         (yaml("http_caching:\nlimits:\nmode:\nidentity:\n  headers:\n"), layer()),
         (yaml("limits:\n  overload: !refuse\n    retry_after: 5s"), refusing(5)),
         (yaml("mode: !shadow"), layer().mode(Mode::Shadow)),
@@ -229,7 +291,7 @@ fn released_spellings_keep_their_meaning() {
         (toml::from_str("mode = { off = {} }\nlimits.overload.bypass = {}").unwrap(), layer().mode(Mode::Off)),
         (figment::Figment::from(("mode", ())).extract().unwrap(), layer()),
         (config("limits.max_spooled", "off".into()), layer().limits(Limits::new().max_spooled(0))),
-        (config("limits.max_body", 7.6.into()), layer().limits(Limits::new().max_body(8))),
+        (config("limits.max_body", 8.0.into()), layer().limits(Limits::new().max_body(8))),
     ] {
         assert_eq!(format!("{:?}", layer().settings(&settings)), format!("{expected:?}"));
     }
