@@ -37,8 +37,22 @@ pub const FIELDS: &[Break] = &[
 ];
 
 /// One settings file of a layer for each kind of value that is refused.
-pub const FILES: &[Break] =
-    &[allow(r#"{ "invalidation": { "rules": "/orders=/products*" } }"#, &["`/products*`", "`/products/{*rest}`"])];
+pub const FILES: &[Break] = &[
+    allow(r#"{ "invalidation": { "rules": "/a=/products*" } }"#, &["`/products*`", "`/products/{*rest}`"]),
+    allow(r#"{ "invalidation": { "rules": "/a=/products/[id]" } }"#, &["`/products/[id]`", "`/products/{id}`"]),
+    allow(r#"{ "invalidation": { "rules": ["/c=/a;/b"] } }"#, &["`/a;/b`", "one target for each route"]),
+    allow(r#"{ "ttl": "5M" }"#, &["`\"5M\"`", "`\"5months\"`"]),
+    allow(r#"{ "ttl": "1 30s" }"#, &["`\"1 30s\"`", "`\"1m 30s\"`"]),
+    allow(r#"{ "limits": { "max_waiters": 7.6 } }"#, &["`7.6`", "a whole number"]),
+    allow(r#"{ "verify": true }"#, &["`true` for `verify`", "`0.01`"]),
+    allow(r#"{ "limit_bypassed": 20 }"#, &["`limit_bypassed = 20`", "`max_executions`"]),
+    allow(r#"{ "key": { "only_query": "q page" } }"#, &["`\"q page\"`", "`\"q, page\"`"]),
+    allow(r#"{ "key": { "only_query": "none" } }"#, &["`none` for a list", "`[]`"]),
+    allow(r#"{ "key": { "only_query": ["q", " page"] } }"#, &["`[\"q\", \" page\"]`", "the bare name"]),
+    allow(r#"{ "limits": { "spool_dir": "" } }"#, &["an empty", "`spool_dir`", "`\".\"`"]),
+    allow(r#"{ "max_executions": ["postgres", 20] }"#, &["a list for a section", "named fields"]),
+    allow(r#"{ "mode": { "off": false } }"#, &["`mode = { off = false }`", "`\"off\"`"]),
+];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {
     [ITEMS, FIELDS, FILES].into_iter().flatten()

@@ -241,6 +241,7 @@ fn typed_values_are_clean_or_refused() {
         ("limits.spool_dir", "'/var/spool'", "has a quote"),
         ("key.only_query", "“q,page”", "has a quote"),
         ("key.only_query", "q\u{200b}", "invisible character"),
+        ("key.only_query", "q\u{1a}", "invisible character"),
     ] {
         assert_refused::<LayerSettings>(&[(name, typed)], cause);
     }
