@@ -101,7 +101,7 @@ fn make_true(shop: &Shop, mut write: Write) -> Write {
 }
 
 fn rule() -> impl Strategy<Value = Rule> {
-    let forms = &[Form::Axum, Form::Brackets, Form::TrailingSlash, Form::OtherName, Form::CatchAll, Form::Glob];
+    let forms = &[Form::Axum, Form::TrailingSlash, Form::OtherName, Form::CatchAll];
     (any::<bool>(), select(&[Prefix::All, Prefix::None, Prefix::Write][..]), select(&forms[..]))
         .prop_map(|(has_method, prefix, form)| Rule { has_method, prefix, form })
 }

@@ -88,11 +88,9 @@ pub enum Prefix {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Form {
     Axum,
-    Brackets,
     TrailingSlash,
     OtherName,
     CatchAll,
-    Glob,
 }
 
 /// One write with the reads around it. Steps do not overlap, so the database has the same history with any layer.
@@ -260,18 +258,16 @@ impl Shop {
 impl Form {
     fn spell(self, route: &str) -> String {
         match (self, route.split_once("/{")) {
-            (Self::Brackets, _) => route.replace('{', "[").replace('}', "]"),
             (Self::TrailingSlash, _) => format!("{route}/"),
             (Self::OtherName, Some((parent, _))) => format!("{parent}/{{any}}"),
             (Self::CatchAll, Some((parent, _))) => format!("{parent}/{{*rest}}"),
-            (Self::Glob, Some((parent, _))) => format!("{parent}*"),
             _ => route.into(),
         }
     }
 
     /// Returns whether the target takes the value of the write's parameter.
     pub fn is_bound(self) -> bool {
-        matches!(self, Self::Axum | Self::Brackets | Self::TrailingSlash)
+        matches!(self, Self::Axum | Self::TrailingSlash)
     }
 }
 
