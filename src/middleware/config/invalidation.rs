@@ -96,7 +96,7 @@ impl Invalidation {
     ///   parameter another name.
     /// - A write with `X-HTTP-Method-Override`, `X-HTTP-Method`, `X-Method-Override` or `?_method=` has the rules of both methods, and
     ///   `everything` applies unless both have a rule. The layer cannot see `_method` in a form's body, so omit the method for such a route.
-    /// - The log names a target that has matched no read, at a write after 100 reads that were no hits, or a minute after the first.
+    /// - The log names a target that has matched no read, at the first write after 20 requests that were no hits, or after a minute.
     ///
     /// # Panics
     ///

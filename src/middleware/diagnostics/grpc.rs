@@ -30,6 +30,9 @@ const MAX_PATH: usize = 200;
 /// The number of inspected paths at which all are forgotten. Clients can invent paths.
 const MAX_PATHS: usize = 1024;
 
+/// An unused method is reported after this many calls of unlisted ones, unless a call shows a typo earlier.
+const CALLS: u64 = 100;
+
 /// The calls of methods that a layer does not list.
 #[derive(Default)]
 pub(super) struct UnlistedCalls {
@@ -45,7 +48,7 @@ impl UnlistedCalls {
             return;
         }
         self.traffic.count();
-        let is_overdue = self.traffic.is_enough();
+        let is_overdue = self.traffic.is_enough(CALLS);
 
         for method in methods.iter().filter(|method| !method.has_matched()) {
             let likeness = likeness(method, path).name;

@@ -79,7 +79,6 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    const REQUESTS: u64 = 100;
     const PATIENCE: Duration = Duration::from_secs(60);
 
     pub(super) fn count(&self) {
@@ -87,9 +86,13 @@ impl Traffic {
         self.first.get_or_init(Instant::now);
     }
 
-    /// Returns whether there were enough requests, or for long enough, to report a name that has had none.
-    pub(super) fn is_enough(&self) -> bool {
-        self.count.load(Ordering::Relaxed) >= Self::REQUESTS
+    pub(super) fn has_begun(&self) -> bool {
+        self.first.get().is_some()
+    }
+
+    /// Returns whether there were this many requests, or some for long enough, to report a name that has had none.
+    pub(super) fn is_enough(&self, requests: u64) -> bool {
+        self.count.load(Ordering::Relaxed) >= requests
             || self.first.get().is_some_and(|first| first.elapsed() >= Self::PATIENCE)
     }
 }

@@ -93,7 +93,7 @@ impl<'a> Diagnostics<'a> {
         if let Purpose::Lead | Purpose::Bypass(_) = purpose {
             settings::inspect_inner_layer(layer, head);
             if self.is_http() {
-                state.named.reads.count();
+                state.named.traffic.count();
                 rules::inspect_read(layer, head);
             }
         }
@@ -158,7 +158,7 @@ impl<'a> Diagnostics<'a> {
             }
             rules::inspect_write(layer, head, has_header);
         }
-        rules::inspect_targets(layer, head, &self.state.named.reads);
+        rules::inspect_targets(layer, head, &self.state.named.traffic);
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
     }
 

@@ -22,11 +22,18 @@ use crate::{
     semantics::grpc::message::is_grpc,
 };
 
+/// A target is reported after this many requests. They are few, so that a developer who tries a new rule sees the line.
+const REQUESTS: u64 = 20;
+
 /// Names the targets of a write's rules that have matched no request. A page can be rarely read, so this is no warning.
-pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, reads: &Traffic) {
+pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, traffic: &Traffic) {
     let family = &layer.config.family;
     let Some(rules) = family.rules() else { return };
-    if !reads.is_enough() {
+    // A process that only writes knows nothing about reads.
+    if traffic.has_begun() {
+        traffic.count();
+    }
+    if !traffic.is_enough(REQUESTS) {
         return;
     }
 
@@ -37,8 +44,8 @@ pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, reads: &T
             log_due!(
                 INFO ONCE, layer.warnings, "target", target;
                 "the target {target:?} of the rule for {write:?} in the layer {layer:?} has matched no read on this replica so \
-                 far, which is normal if its pages are rarely read; otherwise, compare it with the whole route, including the \
-                 prefix of `nest`"
+                 far: unless its pages are merely rare, the route that it means stays outdated; see the guide \
+                 docs/invalidation.md#rules-between-routes"
             );
         }
     }

@@ -17,8 +17,8 @@ pub(crate) struct DiagnosticsState {
 pub(super) struct NamedState {
     pub(super) warnings: Arc<Throttle>,
     pub(super) method_names: MethodNames,
-    /// The HTTP reads that were no hits.
-    pub(super) reads: Traffic,
+    /// The HTTP requests that were no hits, from the first read on.
+    pub(super) traffic: Traffic,
     pub(super) savings: Savings,
 }
 

@@ -170,18 +170,18 @@ async fn pattern_matches_without_its_trailing_slash() {
 async fn target_without_a_read_is_named_once() {
     let log = Log::install();
     for target in ["/v1/book", "/V1/Books", "/books", "/v1/boosk/{id}", "/v1/shelves"] {
-        for has_many_reads in [false, true] {
+        for evidence in ["reads", "writes", "time"] {
             let rules = everything().route("/v1/books/{id}", [target, "/v1/about"]).route("/v1/loans", ["/v1/loans"]);
             let app = Router::new().nest("/v1", library()).layer(layer(rules));
             assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, ["/about"], "{target}");
             log.assert(&[]);
 
-            if has_many_reads {
-                for id in 0..100 {
-                    call(&app, "GET", &format!("/v1/books/{id}")).await;
+            for id in 0..20 {
+                match evidence {
+                    "reads" => call(&app, "GET", &format!("/v1/books/{id}")).await,
+                    "writes" => call(&app, "PUT", "/v1/books/1").await,
+                    _ => sleep(secs(3)).await,
                 }
-            } else {
-                sleep(secs(60)).await;
             }
             assert_eq!(lost_by_put(&app, "/v1", "/books/1").await, ["/about"], "{target}");
             log.assert(&[&["INFO", &format!("the target {target:?} of the rule for \"/v1/books/{{id}}\""), "no read"]]);
@@ -199,7 +199,9 @@ async fn target_with_a_read_is_not_named() {
 
     for _ in 0..2 {
         assert_eq!(lost_by_put(&app, "", "/books/1").await, PAGES[..2]);
-        call(&writer, "PUT", "/books/1").await;
+        for _ in 0..20 {
+            call(&writer, "PUT", "/books/1").await;
+        }
         sleep(secs(60)).await;
     }
     log.assert(&[]);
