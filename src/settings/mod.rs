@@ -61,7 +61,7 @@
 //! | `true` for a share | a number, such as `0.01` |
 //! | a boolean such as `limit_bypassed = 20` | `true` or `false`. The limit is `max_executions`. |
 //! | a list in one string with brackets, quotes, spaces or another separator: `"[q,page]"`, `"q page"`, `"q;page"` | `"q, page"` or `["q", "page"]`. Names such as `ids[]` are fine in both forms. |
-//! | a word such as `off`, `none` or `"null"` for a list | `[]`, or no field. A real list such as `["off"]` or `["first name"]` is taken literally. |
+//! | a word such as `off`, `none` or `"null"` for a list | no field. `only_query = []` is no synonym, but drops the whole query from the key. A real list such as `["off"]` or `["first name"]` is taken literally. |
 //! | a name with quotes or spaces around it, or with an invisible character: `["q", " page"]` | the bare name |
 //! | an empty `application`, `spool_dir`, or `name` in `max_executions` | a name, or `"."` for the working directory |
 //! | a list for a section: `key = ["x-plan"]` | `key = { headers = ["x-plan"] }` |

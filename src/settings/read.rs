@@ -101,7 +101,7 @@ pub(super) fn switch(text: &str) -> Option<bool> {
 pub(super) struct NoContent;
 
 impl Value for NoContent {
-    const EXPECTED: &str = "empty: write only the name, as a string";
+    const EXPECTED: &str = "allowed here: write only the name, as a string";
 
     fn parse(text: &str) -> Result<Self, String> {
         if text == "1" || switch(text) == Some(true) { Ok(Self) } else { Err(unexpected::<Self>(text)) }

@@ -287,7 +287,7 @@ impl Item for KeptParameter {
     /// A loader that splits variables at commas turns an empty one into `[""]`, which would drop the whole query from the key.
     fn check(names: &[Self]) -> Result<(), String> {
         if names.iter().all(|name| name.0.is_empty()) {
-            return Err("all its items are empty: name them, or leave the field out".to_owned());
+            return Err("all its items are empty: name them, write `[]` to ignore the whole query, or leave the field out to keep it".to_owned());
         }
         Ok(())
     }

@@ -116,6 +116,7 @@ fn sides(text: &str) -> Result<(&str, impl Iterator<Item = &str>), InvalidRule> 
 fn write_method(name: &str) -> Result<Method, InvalidRule> {
     let is_capital = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     let method = name.parse().ok().filter(|method| is_capital && is_unsafe(method));
-    method
-        .ok_or_else(|| InvalidRule(format!("{name:?} is not a method that writes, such as POST, PUT, PATCH or DELETE")))
+    method.ok_or_else(|| {
+        InvalidRule(format!("{name:?} is not a method that writes, in capitals, such as POST, PUT, PATCH or DELETE"))
+    })
 }
