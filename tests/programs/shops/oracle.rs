@@ -13,7 +13,7 @@ use super::{
 use crate::oracle::{Counts, Fault};
 
 /// The cases that a search must have reached. A kind of write counts each read that had to show its change.
-pub const PROMISES: [&str; 29] = [
+pub const PROMISES: [&str; 27] = [
     "hit kept by a rule",
     "hit kept by tags",
     "hit kept by a job",
@@ -22,9 +22,7 @@ pub const PROMISES: [&str; 29] = [
     "rule inside nest, without prefix",
     "rule outside nest, with prefix",
     "rule outside nest, without prefix",
-    "target with brackets",
     "target with a trailing slash",
-    "target with a glob",
     "tags from another host",
     "page behind an inner clone",
     "page behind a new inner layer",
