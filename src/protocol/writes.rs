@@ -11,7 +11,9 @@ mod history;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "redis")]
+pub use self::effects::DEFAULT_WINDOW;
 pub use self::{
-    effects::{DEFAULT_WINDOW, GRACE, Write, WriteKind, Writes, derived_fresh_time, expire},
+    effects::{GRACE, Write, WriteKind, Writes, derived_fresh_time, expire},
     history::History,
 };
