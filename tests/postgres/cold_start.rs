@@ -5,9 +5,11 @@
 use std::{
     collections::{BTreeSet, HashMap},
     process::Stdio,
+    sync::Arc,
     time::Duration,
 };
 
+use sqlx::PgConnection;
 use support::{Server, cluster::Cluster, matrix::is_whole_matrix, postgres::Postgres};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -46,6 +48,13 @@ async fn queries(postgres: &Postgres) -> Vec<Query> {
     rows.into_iter().map(|(key, replica, started, ended)| Query { key, replica, started, ended }).collect()
 }
 
+/// Returns a connection that keeps all queries waiting until it is dropped.
+async fn hold_queries(postgres: &Postgres) -> PgConnection {
+    let mut connection = postgres.connect().await;
+    sqlx::raw_sql("BEGIN; LOCK TABLE queries").execute(&mut connection).await.unwrap();
+    connection
+}
+
 /// One run at a time, because each has dozens of processes.
 static TURN: Mutex<()> = Mutex::const_new(());
 
@@ -64,6 +73,9 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
     let postgres = Postgres::start(MAX_CONNECTIONS);
     let table = "CREATE UNLOGGED TABLE queries (key int, replica int, started timestamptz, ended timestamptz)";
     sqlx::query(table).execute(&mut postgres.connect().await).await.unwrap();
+
+    // A slow machine opens connections no faster than the queries end. So without the layer, none ends before a request has failed.
+    let hold = Arc::new(Mutex::new(if redis.is_none() { Some(hold_queries(&postgres).await) } else { None }));
 
     let mut replicas = Vec::new();
     for replica in 0..REPLICAS {
@@ -92,6 +104,7 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
     let requests = (2 * key_count() / REPLICAS) as usize;
     let mut clients = JoinSet::new();
     for (replica, mut process, mut lines) in replicas {
+        let hold = hold.clone();
         clients.spawn(async move {
             process.stdin.as_mut().unwrap().write_all(b"\n").await.unwrap();
             let mut handlers = Vec::new();
@@ -101,6 +114,9 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
                 if line == "query" && killed == Some(replica) && answered >= requests / 2 {
                     process.start_kill().unwrap();
                     break;
+                }
+                if line.starts_with("500") {
+                    *hold.lock().await = None;
                 }
                 answered += usize::from(line != "query");
                 let times = line.strip_prefix("200 ").and_then(|times| times.split_once(' '));
