@@ -112,6 +112,10 @@ impl Queueing {
         Self { priority: Priority::Refresh, deadline: None, max_queued: usize::MAX, ..self.clone() }
     }
 
+    pub(super) fn has_queue(&self) -> bool {
+        self.limiter.has_queue()
+    }
+
     /// Returns a report that asks for the permit of this work together with its lease.
     pub(super) fn report_with_begin(&self) -> Option<Box<CarriedReport>> {
         (self.priority == Priority::Client).then(|| self.limiter.report_with_begin(self.arrival))?

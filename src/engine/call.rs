@@ -7,6 +7,7 @@ use tokio::{sync::Notify, time::Instant};
 use super::{
     limiter::Limiter,
     options::{DETACHED, Options},
+    own_refresh::OwnRefresh,
 };
 use crate::{
     backend::Fence,
@@ -77,6 +78,8 @@ pub(crate) struct Call {
     pub(crate) is_retry: bool,
     /// Notified when work on another replica that the caller waits for has ended with an error.
     pub(crate) failed_elsewhere: Option<Arc<Notify>>,
+    /// Set if an early refresh runs within this caller, and not in a task.
+    pub(crate) own_refresh: Option<OwnRefresh>,
 }
 
 impl Call {

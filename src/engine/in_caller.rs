@@ -137,25 +137,35 @@ impl<T: Send + 'static> Poller<T> {
         let stage = polled.unwrap_or_else(|panic| Stage::Ended(Err(Some(panic))));
         self.slot.advance(stage)
     }
+
+    /// Ends the work without a result.
+    pub(super) fn decline(&self) {
+        self.slot.end(lock(&self.slot.state), Ok(WorkResult::Declined));
+    }
 }
 
 impl<T> Drop for Poller<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.slot.state);
+        let state = lock(&self.slot.state);
         if !self.is_task {
             return self.slot.move_to_task(state);
         }
-        if let Stage::Waiting(_) = state.stage {
-            // The runtime was shut down.
-            let work = mem::replace(&mut state.stage, Stage::Polled);
-            drop(state);
-            drop(work);
-            let _ = self.slot.advance(Stage::Ended(Err(None)));
-        }
+        // If the work has not ended, the runtime was shut down.
+        self.slot.end(state, Err(None));
     }
 }
 
 impl<T> Slot<T> {
+    /// Drops work that has not ended, and gives the flight this result instead.
+    fn end(&self, mut state: MutexGuard<'_, State<T>>, result: TaskResult<T>) {
+        if let Stage::Waiting(_) = state.stage {
+            let work = mem::replace(&mut state.stage, Stage::Polled);
+            drop(state);
+            drop(work);
+            let _ = self.advance(Stage::Ended(result));
+        }
+    }
+
     /// Sets the stage after a poll, unless the work was cancelled meanwhile. Ready if there will be no further poll.
     fn advance(&self, stage: Stage<T>) -> Poll<()> {
         let mut state = lock(&self.state);

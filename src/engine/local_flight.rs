@@ -14,6 +14,7 @@ use super::{
     answer::{Announce, Announcement, Answer, Served, Work},
     in_caller,
     nesting::{Wait, Waits},
+    own_refresh::OwnRefresh,
     waiter::{Callers, Message, Waiter},
 };
 use crate::{
@@ -115,6 +116,7 @@ impl<T> LocalFlight<T> {
         };
         let mut waiter = caller.for_refresh();
         waiter.work = waiter.work.map(counted);
+        waiter.terms.trigger = caller.terms.own_refresh.as_ref().map(OwnRefresh::trigger);
         flight.update(|state| {
             let caller = state.add(waiter);
             ((), Some(Input::Refresh { caller }))

@@ -33,6 +33,7 @@ mod operations;
 mod options;
 #[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
 mod outage;
+mod own_refresh;
 mod patience;
 #[expect(clippy::disallowed_methods, reason = "notes when a nested call queues")]
 mod permit_slot;
@@ -78,6 +79,7 @@ pub(crate) use self::{
     nesting::{LedKeys, filling_cache, limit_own_ttl},
     operations::Engine,
     options::{MIN_LEASE_TTL, Options},
+    own_refresh::{OwnRefresh, TriggeredRefresh},
     permitted::{
         HeldPermit, name_permit, release_permit, with_permit, with_permit_in_task, with_spare_permit, without_permit,
     },

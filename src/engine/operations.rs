@@ -226,7 +226,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         answered
     }
 
-    /// Refreshes the value with this fence in the background, if it is in use and no other caller has done that.
+    /// Refreshes the value with this fence, if it is in use and no other caller has done that.
     fn refresh_early(&self, key: &Key, fence: Fence, waiter: Waiter<T>) {
         let timing = waiter.terms.timing;
         if let Some((flight, reservation)) = self.table.refresh_early(key, &self.monitor, fence, &mut [(0, waiter)]) {

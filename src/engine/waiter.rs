@@ -17,6 +17,7 @@ use super::{
     call::{Call, CallKind},
     in_caller,
     nesting::LedKeys,
+    own_refresh::{OwnRefresh, Trigger},
     permit_slot::NestedCall,
 };
 use crate::{
@@ -53,6 +54,10 @@ pub(super) struct WorkTerms {
     pub(super) span: CallerSpan,
     /// See [`Call::failed_elsewhere`].
     pub(super) failed_elsewhere: Option<Arc<Notify>>,
+    /// See [`Call::own_refresh`].
+    pub(super) own_refresh: Option<OwnRefresh>,
+    /// Set once the work is such a refresh.
+    pub(super) trigger: Option<Trigger>,
 }
 
 /// The circumstances in which a caller joins a flight.
@@ -85,15 +90,19 @@ impl<T> Waiter<T> {
             led: LedKeys::current(),
             span: CallerSpan::current(),
             failed_elsewhere: call.failed_elsewhere.clone(),
+            own_refresh: call.own_refresh.clone(),
+            trigger: None,
         };
         let (answer, receiver) = AnswerSender::new();
         (Self { work: Some(work), terms, joining, answer, reservation: None, ticket, unserved: None }, receiver)
     }
 
     /// Returns whether its work may refresh a value that expires soon. A batch loads all its ids with one query, and the work of a
-    /// strict caller runs only if it must.
+    /// strict caller runs only if it must. A caller that would wait for the refresh does not queue for a permit.
     pub(super) fn refreshes_early(&self) -> bool {
-        self.ticket.is_none() && !self.terms.kind.is_strict() && self.terms.max_detached > 0
+        let WorkTerms { kind, max_detached, queueing, own_refresh, .. } = &self.terms;
+        let would_queue = || own_refresh.is_some() && queueing.as_ref().is_some_and(|queueing| queueing.has_queue());
+        self.ticket.is_none() && !kind.is_strict() && *max_detached > 0 && !would_queue()
     }
 
     /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.
@@ -105,6 +114,8 @@ impl<T> Waiter<T> {
             led: own.led.clone(),
             span: own.span.clone(),
             failed_elsewhere: None,
+            own_refresh: None,
+            trigger: own.trigger.take(),
             ..*own
         };
         let joining = Joining { rejoins: false, nested: Weak::new(), ..self.joining };
@@ -141,17 +152,24 @@ impl<T> AnswerSender<T> {
     /// Takes the channel to the caller, in order to [send it its work](PollerSender::send). Its answer will follow on a new one.
     pub(super) fn for_poller(&mut self) -> PollerSender<T> {
         let (next, receiver) = Self::new();
-        PollerSender(mem::replace(self, next), receiver)
+        PollerSender::Waiting(mem::replace(self, next), receiver)
     }
 }
 
 /// The channel to a caller that will poll its own work.
-pub(super) struct PollerSender<T>(AnswerSender<T>, oneshot::Receiver<Message<T>>);
+pub(super) enum PollerSender<T> {
+    /// It waits for its answer. If it has left, the work moves into a task.
+    Waiting(AnswerSender<T>, oneshot::Receiver<Message<T>>),
+    /// It has its answer, and has triggered this refresh.
+    Trigger(Trigger),
+}
 
-impl<T> PollerSender<T> {
-    /// If the caller has left, the work moves into a task.
+impl<T: Send + 'static> PollerSender<T> {
     pub(super) fn send(self, poller: in_caller::Poller<T>) {
-        drop(self.0.0.send(Message::Poller(poller, self.1)));
+        match self {
+            Self::Waiting(caller, next) => drop(caller.0.send(Message::Poller(poller, next))),
+            Self::Trigger(trigger) => trigger.send(poller),
+        }
     }
 }
 

@@ -239,10 +239,10 @@ async fn invalidation_during_refresh_is_not_undone() {
     }
 }
 
-/// Fails if the response of an early refresh is requested without the condition of the cached one, or if the client that caused it
-/// waits or receives another outcome than a hit.
+/// Fails if the response of an early refresh is requested without the condition of the cached one, or if another client than
+/// the one that caused it waits.
 #[tokio::test(start_paused = true)]
-async fn response_is_revalidated_early_without_a_waiting_client() {
+async fn response_is_revalidated_early_by_one_request() {
     let fleet = Fleet::with_http_caching(|request, call| {
         let headers = [("cache-control", "max-age=10"), ("etag", "\"1\"")];
         let is_confirmed = request.headers().get("if-none-match").is_some_and(|tag| tag == "\"1\"");
@@ -252,20 +252,22 @@ async fn response_is_revalidated_early_without_a_waiting_client() {
     for (round, condition) in (2..20).zip([None, Some("\"1\"")].into_iter().cycle()) {
         sleep(millis(8600)).await;
         let start = Instant::now();
-        for replica in [0, 0, 1, 1] {
+        let visit = async |replica| {
             let received = match condition {
                 None => fleet.get(replica).await,
                 Some(tag) => fleet.send(replica, get(&[("if-none-match", tag)])).await,
             };
-            assert!(is_hit(&received));
+            let waited = start.elapsed();
+            assert_eq!(is_hit(&received), waited.is_zero());
             let status = received.as_ref().unwrap().status();
             assert_eq!(status == StatusCode::NOT_MODIFIED, condition.is_some());
             if condition.is_none() {
                 assert_eq!(text(received).await, "call 1");
             }
-        }
-        assert_eq!(start.elapsed(), Duration::ZERO);
-        sleep(secs(1)).await;
+            waited.as_secs()
+        };
+        let waits = <[_; 4]>::from(tokio::join!(visit(0), visit(0), visit(1), visit(1)));
+        assert_eq!(waits.iter().sum::<u64>(), 1, "{waits:?}");
         assert_eq!(fleet.calls.count(), round);
     }
 }
@@ -287,10 +289,8 @@ async fn confirmed_response_is_refreshed_as_early_as_before() {
     send(&app, support::get(URI)).await;
     for count in 2..5 {
         sleep(millis(7500)).await;
-        for _ in 0..2 {
-            assert!(support::is_hit(&send(&app, support::get(URI)).await));
-        }
-        sleep(MS * 2).await;
+        assert!(support::is_hit(&send(&app, support::get(URI)).await));
+        send(&app, support::get(URI)).await;
         assert_eq!(calls.count(), count);
     }
 }

@@ -30,7 +30,7 @@ use crate::{
         permit_slot::PermitGuard,
         store_client::StoreReply,
         table::TableFlight,
-        waiter::Waiter,
+        waiter::{PollerSender, Waiter},
         window::Window,
     },
     key::Key,
@@ -195,8 +195,11 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             led: terms.led.clone(),
             span: terms.span.clone(),
             lease: state.flight.led_under(),
-            // The caller of a refresh has its answer already, and polls nothing.
-            poller: (terms.kind.is_request() && !self.refreshes()).then(|| answer.for_poller()),
+            poller: match terms.trigger.take() {
+                Some(trigger) => Some(PollerSender::Trigger(trigger)),
+                // The caller of any other refresh has its answer, and is gone.
+                None => (terms.kind.is_request() && !self.refreshes()).then(|| answer.for_poller()),
+            },
             permit: permit.map(|permit| (permit, timing.max_work)),
             hedge_turn,
         })))

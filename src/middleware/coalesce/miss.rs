@@ -12,6 +12,7 @@ use super::{
     audiences::{escape_refusals, review_place},
     bypass::{as_bypass, send_counted},
     delegate::{Awaited, pass_on},
+    early_refresh::refresh_early,
     follow::{Reruns, Stream, open_stream},
     hit::{expects_remote_hit, local_hit, remote_hit},
     leader::Candidate,
@@ -25,7 +26,7 @@ use super::{
     verify::{verifier::Chosen, verify},
 };
 use crate::{
-    engine::{Answer, Call, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
+    engine::{Answer, Call, OwnRefresh, Read, Source, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},
@@ -262,7 +263,7 @@ impl<'a> Miss<'a> {
                 return Step::Continue(NextStep::Detour(Detour::PassOn(pass)));
             }
         };
-        let (answer, waiter) = match answered {
+        let (mut answer, waiter) = match answered {
             (Answer::Announced(..), _) => {
                 match Box::pin(open_stream(context, &submission.key, &submission.call, answered)).await {
                     Ok(stream) => return self.follow(submission, stream),
@@ -271,6 +272,13 @@ impl<'a> Miss<'a> {
             }
             answered => answered,
         };
+
+        if let Answer::Value(cached, Source::Hit { age }) = &mut answer
+            && let Some(refresh) = submission.call.own_refresh.as_ref().and_then(OwnRefresh::take)
+            && let Some(own) = Box::pin(refresh_early(context, refresh, &mut submission, cached, age)).await
+        {
+            return self.reply_with_own(own, Outcome::Led, None);
+        }
 
         if let Answer::Value(_, Source::Uncoordinated(Uncoordinated::Poisoned))
         | Answer::Running(Some(Uncoordinated::Poisoned)) = answer
@@ -343,7 +351,8 @@ impl<'a> Miss<'a> {
         if let Some(scope) = &config.scope {
             work = scope.around(work);
         }
-        let mut call = Call { ancestors, ..config.call(self.started) };
+        let own_refresh = config.refreshes_in_request().then(OwnRefresh::default);
+        let mut call = Call { ancestors, own_refresh, ..config.call(self.started) };
         if self.warm_up.is_some() {
             (work, call) = WarmUpRequest::restrict(work, call);
         }

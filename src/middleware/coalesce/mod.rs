@@ -7,6 +7,7 @@ mod audiences;
 mod broadcast;
 pub(super) mod bypass;
 mod delegate;
+mod early_refresh;
 mod follow;
 pub(super) mod hit;
 mod leader;

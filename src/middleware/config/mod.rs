@@ -107,6 +107,11 @@ impl Config {
         matches!(self.semantics, ResponseSemantics::Grpc(_))
     }
 
+    /// Returns whether an early refresh runs in the request that triggers it. With either setting, handlers are ready for a task.
+    pub(super) fn refreshes_in_request(&self) -> bool {
+        self.scope.is_none() && self.cache.stale_while_revalidate.is_zero()
+    }
+
     /// Returns whether reads that bypass need a permit.
     pub(super) fn limits_bypassed(&self) -> bool {
         self.limit_bypassed && self.limiter.is_some()

@@ -42,9 +42,7 @@ use crate::{
 /// use axum::{Router, routing::get};
 /// use tower_singleflight::{SingleflightLayer, backend::Memory};
 ///
-/// let cached = SingleflightLayer::new(Memory::new(), "catalog")
-///     .ttl(Duration::from_secs(5))
-///     .stale_while_revalidate(Duration::from_secs(30));
+/// let cached = SingleflightLayer::new(Memory::new(), "catalog").ttl(Duration::from_secs(5));
 /// let app: Router = Router::new().route("/products/{id}", get(async || "a product")).layer(cached);
 /// ```
 ///
@@ -112,9 +110,10 @@ impl<M> SingleflightLayer<M> {
     /// For negative caching, return [`Share::For`] from [`share`](Self::share), or use [`http_caching`](Self::http_caching),
     /// which caches a 404 that declares a lifetime. Server errors are cached only with [`HttpCaching::cache_errors`].
     ///
-    /// A frequently requested response is refreshed in the background shortly before it expires (refresh-ahead), so clients
-    /// usually do not wait for the handler unless it takes longer than half the TTL or a minute.
-    /// [`Limits::max_detached`](crate::middleware::Limits::max_detached) limits these refreshes.
+    /// A frequently requested response is refreshed shortly before it expires (refresh-ahead). One request runs the handler, while all
+    /// others get hits unless it takes longer than half the TTL or a minute. If the refresh fails or finds no free permit, that request
+    /// receives the cached response too. With [`scope`](Self::scope) or [`stale_while_revalidate`](Self::stale_while_revalidate), the
+    /// refresh runs in the background instead. [`Limits::max_detached`](crate::middleware::Limits::max_detached) limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
     }
@@ -135,6 +134,8 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.
+    ///
+    /// A background refresh sees no task-local values, so set [`scope`](Self::scope) if a handler reads one.
     ///
     /// Without a TTL, every response is stale from the start, and is served this way until the window ends.
     ///
@@ -359,7 +360,8 @@ impl<M> SingleflightLayer<M> {
     /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
     ///
     /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
-    /// during a background refresh, and after the leading request or a write has been dropped. `scope` is called within each
+    /// during a background refresh, and after the leading request or a write has been dropped. With this setting, early refreshes
+    /// run in the background too. `scope` is called within each
     /// request that may lead, but the future it returns runs only if the inner service does. That future must await the call.
     ///
     /// ```

@@ -32,6 +32,7 @@ mod not_modified;
 pub(crate) mod origin;
 mod other_ranges;
 mod outdated;
+mod own_refresh;
 mod ranges;
 mod recipes;
 mod refinements;
