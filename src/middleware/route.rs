@@ -72,16 +72,15 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
             Some(partition) => key.variant(partition),
             None => key,
         };
-        Ok((key, scan.has_conditions, scan.has_cache_control, scan.names_media_types))
+        Ok((key, scan.has_conditions, scan.has_cache_control))
     });
     if key.is_err() {
         cookies.restore(head);
     }
     match key {
-        Ok((key, has_conditions, has_cache_control, names_media_types)) => {
+        Ok((key, has_conditions, has_cache_control)) => {
             let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
             let mut conditions = RequestConditions::take(head, has_conditions, only_if_cached);
-            conditions.names_media_types = names_media_types;
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             if config.cache.http.as_ref().is_some_and(|http| http.normalizes) {
                 for (name, sent) in normalize(&mut head.headers, is_identity) {
@@ -162,7 +161,6 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     let partition = config.identity.partition(head);
     let scan = scan_headers(&head.headers, &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&head.headers);
-    let names_media_types = scan.is_ok_and(|scan| scan.names_media_types);
     let key = match content {
         // With an overridden method the request may change something. The scan ends at the first header that makes it bypass.
         _ if scan.is_err() && has_override(config, head) => Err(NoKey::Write),
@@ -216,7 +214,6 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     match target {
         Ok(target) => {
             let mut conditions = RequestConditions::only_if_cached(only_if_cached);
-            conditions.names_media_types = names_media_types;
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             let target = partition.map_or(target.clone(), |partition| target.variant(partition));
             Route::Coalesce(target.variant(key.canonical()), conditions)

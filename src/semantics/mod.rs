@@ -4,7 +4,6 @@
 //! All functions are pure: clocks, stores and settings are arguments. If an RFC leaves a choice, this module takes the
 //! stricter one, and a comment names it.
 
-pub(crate) mod accept;
 pub(crate) mod authority;
 pub(crate) mod cache_control;
 pub(crate) mod conditional;

@@ -40,9 +40,7 @@ pub(crate) fn local_hit(context: &Context, key: &Key, conditions: &RequestCondit
         return None;
     }
 
-    let hit = not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age }));
-    context.diagnostics().on_hit(head, conditions, hit.status(), hit.headers());
-    Some(hit)
+    Some(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
 }
 
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.

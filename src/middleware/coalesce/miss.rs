@@ -161,10 +161,7 @@ impl<'a> Miss<'a> {
         let key = self.key.clone();
         let (conditions, headers) = self.conditions_and_headers();
         let result = match lookup(context, key, conditions, headers, &mut standby).await {
-            Lookup::Reply(response) => {
-                context.diagnostics().on_hit(self.head(), &self.conditions, response.status(), response.headers());
-                return Ok(response);
-            }
+            Lookup::Reply(response) => return Ok(response),
             Lookup::Bypass(reason) if self.warm_up.is_some() => return Ok(self.refuse_warm_up(reason)),
             Lookup::Bypass(reason) => self.bypass(reason).await,
             Lookup::Coalesce(key) => {
@@ -198,10 +195,7 @@ impl<'a> Miss<'a> {
             let (variant, read) = match first_read.take() {
                 Some(read) => *read,
                 None => match self.read().await {
-                    Ok(hit) => {
-                        self.context.diagnostics().on_hit(self.head(), &self.conditions, hit.status(), hit.headers());
-                        return Ok(hit);
-                    }
+                    Ok(hit) => return Ok(hit),
                     Err(missed) => missed,
                 },
             };
@@ -378,7 +372,6 @@ impl<'a> Miss<'a> {
         // `Vary` may have selected the response by other headers than those of this request.
         let is_own_variant = submission.request.selects(self.context.access(&self.key), &stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
-            self.report_shared(submission, &stored);
             if self.is_chosen {
                 self.request = submission.request.reclaim_if_unneeded();
             }
@@ -414,15 +407,7 @@ impl<'a> Miss<'a> {
         if submission.request.selects(self.context.access(&self.key), &stream.head) != Some(true) {
             return self.take_back(&submission, NextStep::OtherVariant);
         }
-        self.report_shared(&submission, &stream.head);
         self.reply(stream.follow(Arc::clone(self.context), submission, Reruns::default()))
-    }
-
-    fn report_shared(&self, submission: &Submission, shared: &StoredResponse) {
-        let diagnostics = self.context.diagnostics();
-        submission
-            .request
-            .inspect(|head| diagnostics.on_hit(head, &self.conditions, shared.status(), shared.headers()));
     }
 
     /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps

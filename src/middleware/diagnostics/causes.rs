@@ -2,11 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use http::{
-    HeaderMap, HeaderName, StatusCode,
-    header::{ACCEPT, CONTENT_TYPE, COOKIE, VARY},
-    request::Parts,
-};
+use http::{HeaderName, header::COOKIE, request::Parts};
 
 use super::{
     grpc::UnlistedCalls,
@@ -24,15 +20,10 @@ use crate::{
             identity::Identity,
             key::{KeyInputs, Keys},
             nesting::UnlessTakenOver,
-            route_name::route_name,
         },
     },
     monitor::log_due,
-    semantics::{
-        accept::excludes,
-        grpc::message::{is_grpc, is_grpc_web},
-        headers::list_contains,
-    },
+    semantics::grpc::message::{is_grpc, is_grpc_web},
     sync::lock,
 };
 
@@ -44,7 +35,6 @@ pub(super) struct Causes {
     /// Set after the warning, so that later requests take no lock.
     pub(super) unknown_axum: OnceLock<()>,
     misses: Inspections,
-    excluded_types: Inspections,
     /// The hash of the last value of each forwarded header, by the key of its URI.
     values: Mutex<Table<(Digest, String), u64, 4096>>,
 }
@@ -115,35 +105,6 @@ impl Causes {
                 );
             }
         }
-    }
-
-    /// Warns if a request receives another request's response, whose type it does not accept.
-    pub(super) fn inspect_accept(
-        &self,
-        layer: InspectedLayer<'_>,
-        head: &Parts,
-        status: StatusCode,
-        response: &HeaderMap,
-    ) {
-        // Error pages and redirects commonly have one type for all clients.
-        let Some(content_type) = response.get(CONTENT_TYPE).filter(|_| status.is_success()) else { return };
-        if !excludes(&head.headers, content_type.as_bytes())
-            || list_contains(response, VARY, "accept")
-            // Inertia accepts only HTML, and expects JSON.
-            || head.headers.contains_key("x-inertia")
-            || !self.excluded_types.is_due()
-            || layer.config.keys.added_headers(head).contains(&ACCEPT)
-        {
-            return;
-        }
-
-        let (route, _) = route_name(head, layer.config.semantics);
-        log_due!(
-            WARN ONCE, layer.warnings, "accept";
-            "a request for {route:?} in the layer {layer:?} has received a shared response of type {content_type:?}, which its \
-             header \"accept\" excludes, so `Vary: Accept` may be missing: if the handler reads that header, send `Vary: Accept` \
-             or set `RequestKey::header(\"accept\")`"
-        );
     }
 
     fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {

@@ -16,7 +16,7 @@ mod tags;
 
 use std::sync::Arc;
 
-use http::{HeaderMap, StatusCode, request::Parts, response};
+use http::{request::Parts, response};
 
 pub(crate) use self::{
     events::{CallResult, Obstacle, Purpose, Role, Setup},
@@ -29,7 +29,7 @@ use self::{
 use super::{
     config::{Config, tag_extensions::PurgeTags},
     outcome::{BypassReason, Outcome},
-    request::{conditions::RequestConditions, position::Position, route_name::KeptRoute},
+    request::{position::Position, route_name::KeptRoute},
     response::semantics::ResponseSemantics,
 };
 use crate::{engine::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
@@ -77,14 +77,6 @@ impl<'a> Diagnostics<'a> {
     pub(crate) fn on_request(self, head: &mut Parts, is_read: bool) -> Observation {
         let sample = if is_read { self.state.named.savings.sample(self.layer.config, head) } else { None };
         Observation { sample, ..Observation::default() }
-    }
-
-    /// A request receives the response of another one.
-    #[inline]
-    pub(crate) fn on_hit(self, head: &Parts, conditions: &RequestConditions, status: StatusCode, response: &HeaderMap) {
-        if conditions.names_media_types {
-            self.state.causes.inspect_accept(self.layer, head, status, response);
-        }
     }
 
     /// The inner service is about to receive a request. Most checks happen here, so that hits are spared them.

@@ -172,8 +172,6 @@ pub(crate) struct Scan<'h> {
     pub(super) has_forwarding: bool,
     pub(crate) has_cache_control: bool,
     pub(crate) has_conditions: bool,
-    /// `Accept` is present, and is not just `*/*`.
-    pub(crate) names_media_types: bool,
     /// A header identifies a user.
     pub(crate) has_identity: bool,
     /// The client asks for an event stream.
@@ -202,7 +200,6 @@ impl<'h> Scan<'h> {
     }
 
     fn add_media_types(&mut self, line: &HeaderValue) {
-        self.names_media_types = true;
         // This saves the hits of most APIs the parsing.
         if line == "application/json" {
             return;

@@ -30,8 +30,6 @@ pub(crate) struct RequestConditions {
     pub(crate) only_if_cached: bool,
     /// The response is shared only if it permits that (RFC 9111 §3.5).
     pub(crate) has_credentials: bool,
-    /// `Accept` may exclude the type of a shared response.
-    pub(crate) names_media_types: bool,
     /// The deadline of a gRPC client.
     deadline: Option<Instant>,
 }

@@ -75,10 +75,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
                 let mut monitored = context.monitor.request(|| original(&head).path());
                 let started = monitored.started();
                 let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
-                    Ok(response) => {
-                        context.diagnostics().on_hit(&head, &conditions, response.status(), response.headers());
-                        return finish_request(&context, monitored, seen, Ok(response));
-                    }
+                    Ok(response) => return finish_request(&context, monitored, seen, Ok(response)),
                     Err(read) => Box::new((tag_route(&context.config.keys.layer, &head, key), read)),
                 };
 
