@@ -66,11 +66,13 @@ impl Key {
     /// Panics if `value` is 4 GiB or longer.
     #[must_use]
     pub fn variant(&self, value: impl AsRef<[u8]>) -> Self {
-        let mut builder = KeyBuilder { canonical: self.canonical().to_vec() };
+        let value = value.as_ref();
+        let mut canonical = Vec::with_capacity(self.canonical().len() + 2 * size_of::<u32>() + value.len());
+        canonical.extend_from_slice(self.canonical());
         if !self.is_variant() {
-            builder.canonical.extend_from_slice(&VARIANT.to_be_bytes());
+            canonical.extend_from_slice(&VARIANT.to_be_bytes());
         }
-        builder.part(value).finish_with(Some(self))
+        KeyBuilder { canonical }.part(value).finish_with(Some(self))
     }
 
     /// Sets tags that any result of this key or its variants has, even one that was stored without them. They do not identify the key.
@@ -156,6 +158,19 @@ impl Key {
     /// Returns the digest of the [primary key](Self::primary), which is the same for all variants.
     pub fn primary_digest(&self) -> Digest {
         self.primary().digest()
+    }
+
+    #[cfg(feature = "redis")]
+    pub(crate) fn is_hashed(&self) -> bool {
+        self.0.sha256.get().is_some()
+    }
+
+    /// Takes over the hashes of an equal key, which saves their computation.
+    #[cfg(feature = "redis")]
+    pub(crate) fn copy_hashes(&self, equal: &Self) {
+        debug_assert_eq!(self, equal);
+        self.0.sha256.get_or_init(|| *equal.sha256());
+        self.primary().0.sha256.get_or_init(|| *equal.primary().sha256());
     }
 }
 

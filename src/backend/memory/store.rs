@@ -1,7 +1,7 @@
 //! The content of a [`Memory`](super::Memory).
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, hash_map},
+    collections::{BTreeMap, HashMap, hash_map},
     num::NonZeroUsize,
     sync::Arc,
     time::Duration,
@@ -18,7 +18,7 @@ use crate::{
         transport::Ports,
         written::StoreClock,
     },
-    key::Key,
+    key::{Digest, Key},
     protocol::{
         lease::{Inbox, RecordInfo},
         lock::Lock,
@@ -64,8 +64,8 @@ pub(super) struct Store {
     pub(super) entries: HashMap<Key, Entry>,
     /// The number of new keys until expired ones are removed.
     pub(super) unswept: usize,
-    /// The variants among the entries, by their primary key.
-    pub(super) families: HashMap<Key, HashSet<Key>>,
+    /// The variants among the entries, by their primary key. Whatever removes entries calls `remove_empty_families`.
+    pub(super) families: HashMap<Digest, Vec<Key>>,
     windows: Windows,
     pub(super) locks: LockTable,
     /// The permits of each limit. A member is a replica and its port.
@@ -159,7 +159,7 @@ impl Store {
             hash_map::Entry::Vacant(room) => {
                 self.unswept = self.unswept.saturating_sub(1);
                 if key.is_variant() {
-                    self.families.entry(key.primary().clone()).or_default().insert(key.clone());
+                    self.families.entry(key.primary_digest()).or_default().push(key.clone());
                 }
                 room.insert(Entry::default())
             }
@@ -320,7 +320,7 @@ impl Store {
 
     /// Invalidates all variants in the order of their keys, so that a simulation with one seed always does the same.
     pub(super) fn invalidate_variants(&mut self, primary: &Key, expiry: Option<time::Instant<time::Store>>) {
-        let mut variants: Vec<_> = self.families.get(primary).into_iter().flatten().cloned().collect();
+        let mut variants = self.families.get(&primary.digest()).cloned().unwrap_or_default();
         variants.sort_unstable_by(|one, other| one.canonical().cmp(other.canonical()));
         for variant in &variants {
             self.invalidate(variant, expiry);

@@ -93,18 +93,16 @@ async fn with_age(server: &Server, key: &Key, found: Found, size: usize) -> Resu
 async fn send(server: &Server, key: &Key, size: usize) -> Result<(Value, Fence), Failure> {
     let name = server.local.names.record(key);
     let in_flight = server.reads.start();
-    // A variant needs a second command for its epoch, which a batch cannot carry.
-    if !key.is_variant()
-        && let Some(reply) = in_flight.in_batch(size, &name).await
-    {
-        return Ok((reply?, Fence::NONE));
+    let read_epoch = server.read_epoch(key);
+    if let Some(reply) = in_flight.in_batch(size, &name, read_epoch.as_ref()).await {
+        return reply.map(|(record, epoch)| (record, epoch.map_or(Fence::NONE, epoch_in)));
     }
 
     let purges = &server.local.purges;
     let gaps = purges.gaps();
     let read = purges.read_with(&name);
     let connection = server.connection(size);
-    let (reply, epoch) = match server.read_epoch(key) {
+    let (reply, epoch) = match read_epoch {
         None => (connection.command(&read).await?, Fence::NONE),
         Some(read_epoch) => {
             // Boxed, because it would enlarge the future of every hit.

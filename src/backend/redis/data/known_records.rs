@@ -17,6 +17,10 @@ const CAPACITY: usize = 16_384;
 /// A record with more tags is known without them, so that the memory stays bounded.
 const MAX_TAGS: usize = 32;
 
+/// The number and the greatest length of the variants whose hashes are remembered.
+const HASHED_VARIANTS: usize = 4096;
+const MAX_KEY: usize = 512;
+
 /// A record in Redis that this process has read or written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownRecord {
@@ -45,34 +49,45 @@ impl KnownRecord {
 
 /// A bounded map of known records. Forgetting one is cheap: the next read uses a script instead of a plain `GET`.
 #[derive(Debug)]
-pub(crate) struct KnownRecords(Cache<Digest, KnownRecord>);
+pub(crate) struct KnownRecords {
+    records: Cache<Digest, KnownRecord>,
+    /// The name of a variant has two SHA-256 hashes, which would be a fifth of the instructions of its hit.
+    hashed: Cache<Key, Key>,
+}
 
 impl Default for KnownRecords {
     fn default() -> Self {
-        Self(Cache::new(CAPACITY))
+        Self { records: Cache::new(CAPACITY), hashed: Cache::new(HASHED_VARIANTS) }
     }
 }
 
 impl KnownRecords {
     pub(crate) fn get(&self, key: Digest) -> Option<KnownRecord> {
-        self.0.get(&key)
+        self.records.get(&key)
     }
 
     /// Returns the record of `key`, if it is still fresh.
     pub(crate) fn fresh(&self, key: &Key) -> Option<KnownRecord> {
-        self.get(key.digest()).filter(|known| Instant::now() < known.fresh_until)
+        let may_remember = key.is_variant() && !key.is_hashed() && key.canonical().len() <= MAX_KEY;
+        let is_new = may_remember && self.hashed.get(key).inspect(|equal| key.copy_hashes(equal)).is_none();
+
+        let known = self.get(key.digest()).filter(|known| Instant::now() < known.fresh_until)?;
+        if is_new {
+            self.hashed.insert(key.clone(), key.clone());
+        }
+        Some(known)
     }
 
     /// Inserts a record, unless one with a greater fence is known.
     pub(crate) fn insert(&self, key: Digest, known: KnownRecord) {
         // If two threads race, the older record may win. The next read then finds another fence in Redis, and removes it.
-        if self.0.peek(&key).is_none_or(|other| other.fence <= known.fence) {
-            self.0.insert(key, known);
+        if self.records.peek(&key).is_none_or(|other| other.fence <= known.fence) {
+            self.records.insert(key, known);
         }
     }
 
     pub(crate) fn remove(&self, key: Digest) {
-        self.0.remove(&key);
+        self.records.remove(&key);
     }
 }
 
@@ -110,6 +125,21 @@ mod tests {
             records.insert(digest(number), known(1));
             assert!(records.get(digest(0)).is_some());
         }
-        assert!(records.0.len() <= CAPACITY);
+        assert!(records.records.len() <= CAPACITY);
+    }
+
+    #[test]
+    fn remembered_hashes_are_those_of_the_key() {
+        let variant = |page: &str, value: &str| Key::builder("page").part(page).finish().variant(value);
+        let keys = || [variant("/a", "de"), variant("/a", "da"), variant("/b", "de")];
+        let records = KnownRecords::default();
+        let fresh = KnownRecord { fresh_until: Instant::now() + Duration::from_secs(3600), ..known(1) };
+        keys().iter().for_each(|key| records.insert(key.digest(), fresh.clone()));
+        assert!(keys().iter().all(|key| records.fresh(key).is_some()));
+
+        for (key, computed) in keys().iter().zip(keys()) {
+            assert!(records.fresh(key).is_some() && key.primary().is_hashed());
+            assert_eq!((key.sha256(), key.primary_digest()), (computed.sha256(), computed.primary_digest()));
+        }
     }
 }

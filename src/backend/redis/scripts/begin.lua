@@ -20,16 +20,33 @@ local ignores_record = ARGV[11] == '1' -- the caller cannot use the record: it h
 local expired_fence = ARGV[12]   -- of a record that a write has expired
 local shortened_fresh = ARGV[13] -- the fresh time of that record (ms)
 
--- Most misses find neither a record nor a state. They take the lease as the end of this script does, but with one
--- command less, and before any function is defined.
-if not primary_key and not purged_fence and redis.call('EXISTS', record_key, state_key) == 0 then
+-- Most misses find neither a record nor a state, except that of a primary key whose other variants this replica has asked
+-- for. They take the lease as the end of this script does, but with fewer commands, and before any function is defined.
+local found = not purged_fence and redis.call('EXISTS', record_key, state_key, primary_key or state_key)
+local sibling_fence
+if found == 1 and primary_key then
+  local primary = redis.pcall('HMGET', primary_key, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES, LAST_WRITES)
+  local is_registered = primary[3] and string.find(primary[3], inbox, 1, true)
+  sibling_fence = is_registered and not primary[4] and tonumber(primary[1]) and tonumber(primary[2])
+end
+if found == 0 or sibling_fence then
   local call, format = redis.call, string.format
   local time = call('TIME')
   local now, length = time[1] * 1000000 + time[2], lease + 0
-  call('HSET', state_key, FENCE, format('%d', now), OWNER, owner, LEADER_INBOX, inbox,
+  local next_fence = sibling_fence and math.max(now, sibling_fence + 1) or now
+  local fence, ttl = format('%d', next_fence), format('%d', math.ceil((length + retention) / 1000))
+  call('HSET', state_key, FENCE, fence, OWNER, owner, LEADER_INBOX, inbox,
     DEADLINE, format('%d', now + length), LEASE_LENGTH, lease)
-  call('PEXPIRE', state_key, format('%d', math.ceil((length + retention) / 1000)))
-  return now
+  call('PEXPIRE', state_key, ttl)
+  if sibling_fence then
+    call('HSET', primary_key, VARIANT_FENCE, fence)
+  elseif primary_key then
+    call('HSET', primary_key, VARIANT_EPOCH, format('%d', now - 1), VARIANT_FENCE, fence, VARIANT_INBOXES, inbox .. ' ')
+  end
+  if primary_key and (found == 0 or call('PTTL', primary_key) < ttl + 0) then
+    call('PEXPIRE', primary_key, ttl)
+  end
+  return next_fence
 end
 
 -- The shared functions are inserted here.

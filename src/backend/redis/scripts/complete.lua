@@ -26,10 +26,13 @@ local AWAITED = 4 -- a replica waits for the large record that was not uploaded
 local state = redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS)
 local last_fence, leader, completed_by, followers = state[1], state[2], state[3], state[4]
 
--- Most results are small, belong to no variant, and have no follower on another replica. They are stored as the end of
--- this script does, but before any function is defined.
-local still_leads = last_fence == fence and leader == owner and completed_by ~= owner
-if still_leads and not followers and small_record and not primary_key then
+-- Most results are small, and have no follower on another replica. They are stored as the end of this script does, but
+-- before any function is defined.
+local is_plain = last_fence == fence and leader == owner and completed_by ~= owner and not followers and small_record
+if is_plain and primary_key then
+  is_plain = fence + 0 > (tonumber(redis.pcall('HGET', primary_key, VARIANT_EPOCH)) or math.huge)
+end
+if is_plain then
   local call = redis.call
   local time = call('TIME')
   local age = (time[1] * 1000000 + time[2] - sent_at) / 1000
@@ -41,6 +44,9 @@ if still_leads and not followers and small_record and not primary_key then
   end
   call('HDEL', state_key, OWNER, LEADER_INBOX, UNSHARED, UNCACHEABLE_UNTIL, FAILURES, DEAD_LEADERS, STREAM_HEAD)
   call('HSET', state_key, COMPLETED_BY, owner)
+  if primary_key and call('PTTL', primary_key) < lifetime + 0 then
+    call('PEXPIRE', primary_key, lifetime)
+  end
   return STORED
 end
 
