@@ -36,6 +36,7 @@ use tower_singleflight::{
 use self::replica::Replica;
 
 #[tokio::main]
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
     log::write(flags.mode);
@@ -60,6 +61,8 @@ async fn main() -> Result<(), BoxError> {
     let cleanup = Mutex::new(backend.clone(), "cleanup");
     let singleflight = SingleflightLayer::new(backend.clone(), "reports")
         .mode(flags.mode)
+        // No handler reads a header, so all clients receive the reports of the warm-up.
+        .key(|key| key.trust_vary())
         .ttl(Duration::from_millis(flags.result_ttl_ms))
         .limits(Limits::new().lease_ttl(Duration::from_millis(flags.lock_ttl_ms)));
     let singleflight = match flags.max_executions {

@@ -22,8 +22,10 @@ use crate::{
 type Transport = BoxCloneSyncService<Request<Body>, Response<ResponseBody<Body>>, transport::Error>;
 
 pub fn new(singleflight: GrpcSingleflightLayer, channel: Channel) -> GreeterClient<Transport> {
+    // The layer cannot see the address of a channel. This part says that all channels lead to the same service.
+    let singleflight = singleflight.outgoing().key(|key| key.part("greeter"));
     let transport = ServiceBuilder::new()
-        .layer(singleflight.outgoing().methods(["/greeter.Greeter/SayHello"]))
+        .layer(singleflight.methods(["/greeter.Greeter/SayHello"]))
         .map_request(|request: Request<RequestBody<Body>>| {
             UPSTREAM_REQUESTS.fetch_add(1, Ordering::Relaxed);
             request.map(Body::new)

@@ -27,6 +27,7 @@ mod upstream;
 mod websocket;
 
 use std::{
+    any::type_name,
     io::{Write, stdout},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -41,7 +42,7 @@ use tower_singleflight::{
     backend::{Memory, MemoryOrRedis, Redis},
 };
 
-use self::{dedicated::Dedicated, flags::Flags, hop::NAME};
+use self::{dedicated::Dedicated, flags::Flags, hop::NAME, reuse::Reused};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
@@ -75,6 +76,8 @@ async fn main() -> Result<(), BoxError> {
         .outgoing()
         // On such a connection, a request without `Authorization` has a user as well.
         .key(|key| if key.head().extensions.get::<Dedicated>().is_some() { key.bypass() } else { key })
+        // The client adds this to each response, and nothing reads it there.
+        .ignore_extensions([type_name::<Reused>()])
         .stream_followers(flags.stream_followers)
         .share_streams(flags.share_streams)
         .cache_status(true);

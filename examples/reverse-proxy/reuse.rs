@@ -30,7 +30,7 @@ pub struct Pooled {
 
 /// Set once a request is written to a connection that has answered before.
 #[derive(Clone, Default)]
-struct Reused(Arc<AtomicBool>);
+pub struct Reused(Arc<AtomicBool>);
 
 /// Returns whether the upstream may have closed the connection as idle, without having seen the request.
 pub fn was_closed_as_idle(error: &legacy::Error) -> bool {

@@ -13,6 +13,8 @@
 //! `GET` and `HEAD` requests with equal [keys](RequestKey) share a response. These requests bypass the layer:
 //!
 //! - requests that identify a user, for example with `Authorization` or `Cookie` (see [`Identity`]);
+//! - requests with an extension that the layer [does not know](SingleflightLayer::ignore_extensions), such as a session;
+//! - [health checks and scrapes](crate::docs::keys#health-checks), which each replica answers itself;
 //! - requests with a body, unless a [`BodyKey`] is set;
 //! - requests with `Cache-Control: no-store`, `Expect`, `If-Match` or `If-Unmodified-Since`;
 //! - protocol upgrades, and requests for an event stream unless the layer [shares streams](SingleflightLayer::share_streams).
@@ -63,6 +65,7 @@ mod config;
 mod context;
 #[expect(clippy::disallowed_methods, reason = "relates the times of reads and writes")]
 mod diagnostics;
+mod extensions;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
 mod inner;
@@ -106,6 +109,7 @@ pub use self::{
 };
 pub(crate) use self::{
     config::verify::VerifiedShare,
+    extensions::is_type_name,
     layer::grpc::{is_method_pattern, is_shareable_code},
     request::{identity::cookies::is_name as is_cookie_name, pattern::is_valid as is_path_pattern},
 };

@@ -110,6 +110,13 @@ pub enum BypassReason {
     Off,
     /// The layer is in [shadow mode](Mode::Shadow).
     Shadow,
+    /// The request has an extension that the layer does not know: see
+    /// [`ignore_extensions`](super::SingleflightLayer::ignore_extensions).
+    Extension,
+    /// The request has a new value in a header of its [key](super::RequestKey) whose values never repeat.
+    UniqueHeader,
+    /// The request is a [health check or a scrape](crate::docs::keys#health-checks), which each replica answers itself.
+    Probe,
 }
 
 impl BypassReason {
@@ -141,6 +148,9 @@ impl BypassReason {
             Self::Overloaded => "overloaded",
             Self::Off => "off",
             Self::Shadow => "shadow",
+            Self::Extension => "extension",
+            Self::UniqueHeader => "unique header",
+            Self::Probe => "probe",
         }
     }
 

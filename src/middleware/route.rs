@@ -23,7 +23,9 @@ use super::{
         effect::Effect,
         grpc_key::CallKeys,
         header_kind::is_identity,
+        identity::Partitioning,
         methods::possible_methods,
+        probe::is_probe,
         sent_headers::SentHeaders,
     },
     response::semantics::ResponseSemantics,
@@ -64,14 +66,13 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
     if config.invalidation.is_enabled && is_unsafe(&head.method) {
         return Route::Write(None);
     }
+    if matches!(head.method, Method::GET | Method::HEAD) && !config.keys.is_outgoing && is_probe(head) {
+        return Route::Bypass(BypassReason::Probe);
+    }
     let cookies = config.identity.remove_ambiguous_cookies(head);
     let partition = config.identity.partition(head);
     let key = scan(head, is_body_empty, &config.identity, partition.is_some()).and_then(|scan| {
-        let key = config.tag_key(head, config.keys.of(head, &config.identity, scan)?);
-        let key = match partition {
-            Some(partition) => key.variant(partition),
-            None => key,
-        };
+        let key = complete_key(config, head, config.keys.of(head, &config.identity, scan)?, partition)?;
         Ok((key, scan.has_conditions, scan.has_cache_control))
     });
     if key.is_err() {
@@ -95,9 +96,24 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
     }
 }
 
+/// Adds the tags of the rules and the partition to a key, unless the extensions of its request may hide a user.
+///
+/// This is the last check, so that the log names no extension of a request that would bypass anyway.
+fn complete_key(config: &Config, head: &Parts, key: Key, partition: Option<Vec<u8>>) -> Result<Key, BypassReason> {
+    let is_exempt = partition.is_some() || config.identity.partitioning() == Partitioning::Waived;
+    if !is_exempt && config.cache.extensions.has_unknown(&head.extensions) {
+        return Err(BypassReason::Extension);
+    }
+    let key = config.tag_key(head, key);
+    Ok(match partition {
+        Some(partition) => key.variant(partition),
+        None => key,
+    })
+}
+
 /// Returns the route of a request that bypasses, and whose content is empty or was read.
 fn bypass_read(config: &Config, head: &Parts, reason: BypassReason, content: Content) -> Route {
-    let needs_permit = config.limits_bypassed()
+    let needs_permit = config.limits_bypass(reason)
         && reason != BypassReason::Method
         && !may_outlast_a_read(&head.headers, &config.identity, content);
     if needs_permit { Route::LimitedBypass(reason) } else { Route::Bypass(reason) }
@@ -204,7 +220,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     };
     let method = std::mem::replace(&mut head.method, Method::GET);
     let target = scan.and_then(|scan| match content_reason(&head.headers) {
-        None => config.keys.of(head, &config.identity, scan).map(|key| config.tag_key(head, key)),
+        None => config.keys.of(head, &config.identity, scan).and_then(|key| complete_key(config, head, key, partition)),
         Some(reason) => Err(reason),
     });
     head.method = method;
@@ -215,7 +231,6 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
         Ok(target) => {
             let mut conditions = RequestConditions::only_if_cached(only_if_cached);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
-            let target = partition.map_or(target.clone(), |partition| target.variant(partition));
             Route::Coalesce(target.variant(key.canonical()), conditions)
         }
         Err(_) if only_if_cached => Route::NotCached,
@@ -256,7 +271,7 @@ pub(crate) fn grpc_bypass_reason(context: &Context, calls: &CallKeys, head: &mut
 
 /// Returns whether a call that bypasses for this reason needs a permit if it has a single message.
 pub(crate) fn is_limited_call(config: &Config, reason: BypassReason) -> bool {
-    config.limits_bypassed() && !matches!(reason, BypassReason::Method | BypassReason::Content)
+    config.limits_bypass(reason) && !matches!(reason, BypassReason::Method | BypassReason::Content)
 }
 
 /// Reads the message of a call, and decides where it goes. `bypass` is the reason from its head, if there is one.
@@ -300,7 +315,9 @@ fn by_message(
         ResponseSemantics::Http => ShareableCodes::default(),
     };
     let key = match message {
-        Some(message) => calls.of(&config.keys, codes, head, message).ok_or(BypassReason::NoKey),
+        Some(message) => calls
+            .of(&config.keys, (&config.identity, partition.is_some()), codes, head, message)
+            .and_then(|key| complete_key(config, head, key, partition)),
         None => Err(BypassReason::Content),
     };
     match key {
@@ -310,11 +327,9 @@ fn by_message(
             {
                 context.diagnostics().on_obstacle(head, Obstacle::Compressed(method));
             }
-            let key = config.tag_key(head, key);
             // The deadline of one client must not end the call of others.
             let mut conditions = RequestConditions::take_timeout(head, deadline);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
-            let key = partition.map_or(key.clone(), |partition| key.variant(partition));
             Route::Coalesce(key, conditions)
         }
         Err(reason) if message.is_some() => bypass_read(config, head, reason, Content::Read),

@@ -4,7 +4,7 @@ use super::{
     fields::{With, section},
     invalidation::GrpcInvalidationSettings,
     sections::{IdentitySettings, LimitSettings, OneWaySwitch},
-    values::{Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time},
+    values::{Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time, TypeName},
 };
 use crate::{
     engine::Mode,
@@ -17,8 +17,8 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `writes`, `metadata` and `share_codes` |
-    /// | [`key`](GrpcSingleflightLayer::key) | the boolean `ignore_host` |
+    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `writes`, `metadata`, `share_codes` and `ignore_extensions` |
+    /// | [`key`](GrpcSingleflightLayer::key) | the list `ignore_headers`; the booleans `ignore_host` and `trust_vary` |
     /// | [`invalidation`](GrpcSingleflightLayer::rule) | the boolean `expiring`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
     /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
     #[derive(Clone, Debug, Default)]
@@ -40,6 +40,7 @@ section! {
         settle: Option<Time>,
         stale_if_error: Option<Time>,
         cache_status: Option<bool>,
+        ignore_extensions: Option<Vec<TypeName>>,
         key: Option<KeySettings>,
         identity: Option<IdentitySettings>,
         invalidation: Option<GrpcInvalidationSettings>,
@@ -51,19 +52,33 @@ section! {
     #[derive(Clone, Debug, Default)]
     struct KeySettings {
         ignore_host: Option<bool>,
+        ignore_headers: Option<Vec<Header>>,
+        trust_vary: Option<bool>,
+    }
+}
+
+impl KeySettings {
+    fn to_closure(&self) -> impl Fn(RequestKey<'_>) -> RequestKey<'_> + use<> {
+        let ignore_host = OneWaySwitch::new("key.ignore_host", self.ignore_host);
+        let trust_vary = OneWaySwitch::new("key.trust_vary", self.trust_vary);
+        let ignore_headers = self.ignore_headers.clone().unwrap_or_default();
+
+        move |mut key| {
+            key = ignore_host.apply(key.switches.ignore_host, key, RequestKey::ignore_host);
+            key = trust_vary.apply(key.switches.trust_vary, key, RequestKey::trust_vary);
+            key.ignore_headers(ignore_headers.iter().map(|name| name.0.as_str()))
+        }
     }
 }
 
 impl GrpcSingleflightLayer {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     pub fn settings(self, settings: &GrpcSettings) -> Self {
-        let ignore_host = settings.key.as_ref().and_then(|key| key.ignore_host);
-        let layer = self.with(&ignore_host, |layer, is_on| {
-            let switch = OneWaySwitch::new("key.ignore_host", Some(*is_on));
-            layer.key(move |key| switch.apply(key.switches.ignore_host, key, RequestKey::ignore_host))
-        });
-        layer
-            .methods(settings.methods.iter().flatten().map(|path| path.0.as_str()))
+        self.with(&settings.key, |layer, settings| layer.key(settings.to_closure()))
+            .with(&settings.ignore_extensions, |layer, names| {
+                layer.ignore_extensions(names.iter().map(|name| &*name.0))
+            })
+            .add_methods(settings.methods.iter().flatten().map(|path| path.0.as_str()))
             .share_streams(settings.share_streams.iter().flatten().map(|path| path.0.as_str()))
             .writes(settings.writes.iter().flatten().map(|path| path.0.as_str()))
             .metadata(settings.metadata.iter().flatten().map(|name| name.0.as_str()))

@@ -9,7 +9,7 @@ use super::{
     sections::{IdentitySettings, LimitSettings, OneWaySwitch},
     values::{
         Executions, Header, IgnoredParameter, KeptParameter, LimitSwitch, PathPattern, Share, ShareOfHits, ShareOfTtl,
-        Time,
+        Time, TypeName,
     },
 };
 use crate::{
@@ -22,8 +22,8 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams` |
-    /// | [`key`](RequestKey) | the lists `headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host` and `sort_query` |
+    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
+    /// | [`key`](RequestKey) | the lists `headers`, `ignore_headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host`, `sort_query` and `trust_vary` |
     /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
     /// | [`invalidation`](crate::Invalidation) | the booleans `everything` and `expiring`; the list [`rules`](crate::Rule), which a single string separates with `;` |
     /// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"`, `"refuse"` (retry after 1 s) or `{ refuse = { retry_after = "1s" } }` |
@@ -43,6 +43,7 @@ section! {
         cache_status: Option<bool>,
         stream_followers: Option<bool>,
         share_streams: Option<bool>,
+        ignore_extensions: Option<Vec<TypeName>>,
         key: Option<KeySettings>,
         identity: Option<IdentitySettings>,
         invalidation: Option<InvalidationSettings>,
@@ -55,6 +56,8 @@ section! {
     #[derive(Clone, Debug, Default)]
     struct KeySettings {
         headers: Option<Vec<Header>>,
+        ignore_headers: Option<Vec<Header>>,
+        trust_vary: Option<bool>,
         ignore_query: Option<Vec<IgnoredParameter>>,
         only_query: Option<Vec<KeptParameter>>,
         sort_query: Option<bool>,
@@ -119,6 +122,9 @@ impl<M> SingleflightLayer<M> {
             .with(&settings.cache_status, |layer, is_on| layer.cache_status(*is_on))
             .with(&settings.stream_followers, |layer, is_on| layer.stream_followers(*is_on))
             .with(&settings.share_streams, |layer, is_on| layer.share_streams(*is_on))
+            .with(&settings.ignore_extensions, |layer, names| {
+                layer.ignore_extensions(names.iter().map(|name| &*name.0))
+            })
             .with(&settings.key, |layer, settings| layer.key(settings.to_closure()))
             .with(&settings.http_caching, |layer, switch| {
                 layer.map_http_caching(|caching| switch.0.as_ref().map(|settings| settings.apply(caching)))
@@ -134,7 +140,9 @@ impl KeySettings {
         let headers = self.headers.clone().unwrap_or_default();
         let path_patterns = self.path_patterns.clone().unwrap_or_default();
         let ignore_query = self.ignore_query.clone().unwrap_or_default();
-        let ignore_forwarded = self.ignore_forwarded.clone().unwrap_or_default();
+        let ignore_headers: Vec<_> =
+            self.ignore_headers.iter().chain(&self.ignore_forwarded).flatten().cloned().collect();
+        let trust_vary = OneWaySwitch::new("key.trust_vary", self.trust_vary);
         let only_query = self.only_query.clone();
         let sort_query = OneWaySwitch::new("key.sort_query", self.sort_query);
         let host = OneWaySwitch::new("key.host", self.host);
@@ -148,10 +156,11 @@ impl KeySettings {
                 key = key.ignore_query(ignore_query.iter().map(|name| name.0.as_str()));
             }
             key = sort_query.apply(key.switches.sort_query, key, RequestKey::sort_query);
+            key = trust_vary.apply(key.switches.trust_vary, key, RequestKey::trust_vary);
             key = host.apply(key.switches.host, key, RequestKey::host);
             key = ignore_host.apply(key.switches.ignore_host, key, RequestKey::ignore_host);
             key.with(&only_query, |key, names| key.only_query(names.iter().map(|name| name.0.as_str())))
-                .ignore_forwarded(ignore_forwarded.iter().map(|name| name.0.as_str()))
+                .ignore_headers(ignore_headers.iter().map(|name| name.0.as_str()))
         }
     }
 }

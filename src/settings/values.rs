@@ -13,7 +13,7 @@ use super::{
 use crate::{
     backend::MAX_NEAR_CACHE_LAG,
     engine::{ExecutionLimit, Jitter, MIN_LEASE_TTL, Mode, Sample},
-    middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code},
+    middleware::{VerifiedShare, is_cookie_name, is_method_pattern, is_path_pattern, is_shareable_code, is_type_name},
 };
 
 const QUOTES: [char; 10] = ['"', '\'', '`', '“', '”', '„', '‘', '’', '‚', '«'];
@@ -267,6 +267,7 @@ macro_rules! named {
 
 named!(Header, |name| HeaderName::try_from(name).is_ok(), "a header name such as \"accept-language\"");
 named!(Cookie, is_cookie_name, "a cookie name such as \"_ga\" or \"_ga_*\"");
+named!(TypeName, is_type_name, "the full name of a type, as the log prints it, such as \"shop::Config\"");
 named!(PathPattern, is_path_pattern, "a pattern such as \"/users/{id}\"");
 named!(Method, is_method_pattern, "a method such as \"/hello.Greeter/Say*\"");
 named!(IgnoredParameter, |_| true, "a query parameter");
@@ -280,6 +281,15 @@ impl Item for Header {}
 impl Item for Cookie {}
 
 impl Item for Method {}
+
+impl Item for TypeName {
+    /// The arguments of a generic type are separated by commas.
+    const SEPARATOR: char = ';';
+
+    fn is_plain(text: &str) -> bool {
+        text.contains(['<', '(']) || !text.contains([',', ' ', '[', '"'])
+    }
+}
 
 impl Item for IgnoredParameter {}
 

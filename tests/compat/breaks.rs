@@ -55,6 +55,15 @@ pub const FILES: &[Break] = &[
     allow(r#"{ "mode": { "off": false } }"#, &["`mode = { off = false }`", "`\"off\"`"]),
 ];
 
+/// The defaults that share less, because they could give a client another one's response.
+pub const DEFAULTS: &[Break] = &[
+    allow("pages of the release are misses", &["starts cold", "`mode(Mode::Shadow)`"]),
+    allow("headers are in the key", &["a header that splits a page", "`ignore_headers`"]),
+    allow("unknown extensions bypass", &["an extension that is equal", "`ignore_extensions`"]),
+    allow("a clone's gRPC methods replace", &["first `methods` on a clone"]),
+    allow("outgoing calls without a host", &["`outgoing()`", "`key.part(address)`"]),
+];
+
 pub fn all() -> impl Iterator<Item = &'static Break> {
-    [ITEMS, FIELDS, FILES].into_iter().flatten()
+    [ITEMS, FIELDS, FILES, DEFAULTS].into_iter().flatten()
 }

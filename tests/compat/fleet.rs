@@ -75,6 +75,18 @@ in_both_roles! {
     multipart_retry_is_replayed [];
 }
 
+/// The same with the default key of the checkout, under which the versions share no pages.
+mod default_key {
+    use super::*;
+
+    in_both_roles! {
+        pages_of_the_other_are_misses ["--default-key"];
+        writes_reach_the_other ["--default-key"];
+        writes_reach_the_near_cache ["--near-cache", "--default-key"];
+        writes_reach_the_pages_of_both ["--default-key"];
+    }
+}
+
 /// Fails if the versions do not work together in a database other than 0, which their messages name.
 #[tokio::test]
 async fn fleet_works_in_another_database() {
@@ -257,6 +269,42 @@ impl<'a> MixedFleet<'a> {
     pub async fn stored_results_are_hits(&self) {
         samples::write(&self.a).await;
         samples::assert_open(&self.b, Fixture::Release).await;
+    }
+
+    /// Fails if a page that the release has stored for one header answers the checkout's request with another one, or with none.
+    async fn pages_of_the_other_are_misses(&self) {
+        for (path, headers) in [("/shop", &[("x-shop", "b")][..]), ("/bare", &[])] {
+            self.a.request(&get(path, &[("x-shop", "a")]), &page(&[], "of a")).await;
+            self.a.execute(Command::Drain).await;
+            for outcome in ["led", "hit"] {
+                let served = self.b.request(&get(path, headers), &page(&[], "of b")).await;
+                assert_eq!((&*served.outcome, &*served.content.body), (outcome, "of b"), "{path}");
+            }
+        }
+    }
+
+    /// Fails if a write of `a` misses a copy of a page, while each version has its own.
+    async fn writes_reach_the_pages_of_both(&self) {
+        let by_rule = request(Layer::Rules, "PUT", "/articles/first/favorite", &[], "");
+        let by_rule = (Cached::Page("/articles"), Command::Request { request: by_rule, page: page(&[], "") });
+        let pages = writes().into_iter().filter(|(cached, _)| !matches!(cached, Cached::Value(..)));
+        for (cached, write) in pages.chain([by_rule]) {
+            let read = async |replica, text| match cached {
+                // Only a layer with rules gives its pages their tags.
+                Cached::Page(path @ "/articles") => {
+                    let request = request(Layer::Rules, "GET", path, &[("x-shop", "a")], "");
+                    Replica::request(replica, &request, &page(&[], text)).await.content.body
+                }
+                _ => cached.read(replica, text).await,
+            };
+            for (replica, text) in
+                [(&self.a, "old"), (&self.b, "old"), (&self.a, "not cached"), (&self.b, "not cached")]
+            {
+                assert_eq!(read(replica, text).await, "old", "before {write:?}");
+            }
+            self.a.ask::<serde_json::Value>(write.clone()).await;
+            assert_eq!([read(&self.a, "new").await, read(&self.b, "new").await], ["new"; 2], "after {write:?}");
+        }
     }
 
     /// Fails if `b` returns a result that it has stored and read after `a` has changed it.

@@ -110,7 +110,7 @@ async fn each_outcome_counts_once() {
     assert_eq!(metrics.sum("singleflight_waiters", &[]), 0.0);
 }
 
-/// Fails if an early refresh is counted by each replica that tries, or if its request is no hit.
+/// Fails if an early refresh is counted by each replica that tries, or if its request counts as a hit.
 #[tokio::test(start_paused = true)]
 async fn early_refresh_counts_once() {
     let (metrics, _recorder) = Metrics::install();
@@ -119,11 +119,9 @@ async fn early_refresh_counts_once() {
         .map(|memory| app(&SingleflightLayer::new(memory, "shop").ttl(secs(10)), &calls, respond));
     send(&apps[0], get("http://a.test/hot")).await;
     sleep(secs(9)).await;
-    for app in apps.iter().cycle().take(6) {
-        send(app, get("http://a.test/hot")).await;
-    }
+    send_all(apps.iter().cycle().take(6).map(|app| (app.clone(), get("http://a.test/hot")))).await;
     sleep(secs(2)).await;
-    metrics.assert_requests(&[("led", 1), ("hit", 6)]);
+    metrics.assert_requests(&[("led", 2), ("hit", 5)]);
     metrics.assert_executions(&[("shared", 2)]);
     metrics.assert("singleflight_early_refreshes_total", "layer", &[("shop", 1)]);
 }

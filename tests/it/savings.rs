@@ -11,7 +11,7 @@ use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{HttpCaching, Identity, Invalidation, Mode, SingleflightLayer, backend::Memory};
 
-use crate::http::support::{get, get_with, millis, request, secs, send, text};
+use crate::http::support::{get, get_with, millis, request, secs, send, text, trusting_vary};
 
 fn site(layer: SingleflightLayer) -> Router {
     let for_everyone = || Identity::new().ignore_header("cookie");
@@ -117,7 +117,7 @@ async fn query_parameter_that_splits_the_key_is_named() {
 #[tokio::test(start_paused = true)]
 async fn header_that_splits_the_key_is_named() {
     let traffic = |number| get_with("/pages/1", "correlation_id", &format!("s3cret{number}"));
-    assert_lines(|layer| layer, traffic, &[&["WARN", "a new value in the header \"correlation_id\""]]).await;
+    assert_lines(trusting_vary, traffic, &[&["WARN", "a new value in the header \"correlation_id\""]]).await;
 
     // A credential in the key is what a personal route needs, so beside a few hits it is no warning.
     for (name, level) in [("x-device", "WARN"), ("authorization", "INFO")] {

@@ -97,7 +97,7 @@ async fn key_and_identity_add_to_the_code() {
     let app = app(&layer().identity(per_user).settings(&settings), &Calls::default(), call_number);
 
     for (uri, line, is_shared) in [
-        ("http://a.test/a/1?x=1&y=2", ("accept", "*/*"), false),
+        ("http://a.test/a/1?x=1&y=2", ("referer", "/"), false),
         ("http://b.test/a/2?y=2&utm_a=1&x=1", ("cookie", "_ga=1"), true),
         ("http://a.test/a/1?x=1&y=2", ("correlation_id", "1"), true),
         ("http://a.test/a/1?x=1&y=2", ("x-plan", "gold"), false),

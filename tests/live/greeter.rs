@@ -125,7 +125,7 @@ async fn all_callers_receive_the_same_message_metadata_and_trailers() {
         clients.push((connect(&server.place).await, server.place.clone()));
     }
     let call = |client, place: String| async move {
-        say_hello(client, &place, &[("user-agent", &place), ("grpc-timeout", "1H")]).await
+        say_hello(client, &place, &[("x-request-id", &place), ("grpc-timeout", "1H")]).await
     };
     let sent = Instant::now();
     let calls: JoinSet<_> = clients.into_iter().map(|(send, place)| call(send, place)).collect();
@@ -154,8 +154,8 @@ async fn work_continues_after_the_deadline_of_the_leader() {
     .await;
 
     let leader = leaders(&server).await;
-    let mut other = client(&replicas[1]).await;
-    tokio::spawn(async move { other.say_hello(ada()).await });
+    let other = replicas[1].place.clone();
+    tokio::spawn(async move { say_hello(connect(&other).await, &other, &[]).await });
     until(1, async || followers(&server).await.len()).await;
     assert_eq!(leaders(&server).await, leader);
 }

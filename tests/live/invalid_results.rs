@@ -143,7 +143,7 @@ async fn message_with_an_invalid_value_does_not_end_the_wait() {
     assert_eq!(job.runs(), 1);
 }
 
-/// Returns the key of a request for a path, as the layer "test" makes it.
+/// Returns the key of a request for a path, as the layer "test" makes it with `trust_vary`. A forged variant would lack its epoch.
 fn path_key(path: &str) -> Key {
     Key::builder("http request 4").part("test").part("a.test").part(path).finish()
 }
@@ -165,12 +165,13 @@ async fn get(app: &Router, target: &str) -> (Outcome, String) {
 
 /// Fails if the key in a record, or the version of the response in it, is not checked.
 #[tokio::test]
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 async fn record_with_an_invalid_response_is_replaced() {
     let server = Server::start();
     let mut apps = Vec::new();
     for _ in 0..2 {
         let redis = patient(APP).connect(&server.url()).await.unwrap();
-        let layer = SingleflightLayer::new(redis, "test").ttl(LONG);
+        let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
         apps.push(echo(layer));
     }
     // A valid record, from which the invalid ones are made.
@@ -219,12 +220,13 @@ async fn record_with_an_invalid_response_is_replaced() {
 ///
 /// Fails if a waiting request receives the response to another key, or one in an unknown version.
 #[tokio::test]
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 async fn message_with_an_invalid_response_does_not_end_the_wait() {
     let server = Server::start();
     let mut layers = Vec::new();
     for _ in 0..2 {
         let redis = patient(APP).connect(&server.url()).await.unwrap();
-        let layer = SingleflightLayer::new(redis, "test").ttl(LONG);
+        let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
         layers.push(layer);
     }
     get(&echo(layers[0].clone()), "/good").await;

@@ -10,8 +10,8 @@ use crate::support::{PATIENCE, Server, calls::noise, patient};
 
 const RESPONSES: usize = 1000;
 
-/// The keys, the headers and the state of a key, all with their share of the hash tables of Redis.
-const OVERHEAD: usize = 800;
+/// The names, the headers, and the states of a key and its URI, all with their share of the hash tables of Redis.
+const OVERHEAD: usize = 1050;
 
 async fn used_memory(server: &Server) -> usize {
     let info = server.run::<String>(&["INFO", "memory"]).await;

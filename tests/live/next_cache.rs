@@ -96,11 +96,13 @@ struct Site {
 }
 
 impl Site {
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
     async fn new(setup: Setup) -> Self {
         let server = Server::start();
         let near_cache = if setup == Setup::ProvisionalInNearCache { 1 << 20 } else { 0 };
         let redis = patient("shop").near_cache(near_cache).connect(&server.url()).await.unwrap();
-        let layer = layer(&redis, "pages", "/list").stale_while_revalidate(HOUR);
+        // Pages are warmed without the headers that a proxy sends.
+        let layer = layer(&redis, "pages", "/list").stale_while_revalidate(HOUR).key(|key| key.trust_vary());
 
         let origin = Origin::default();
         let routes = origin.router().layer(map_response(with_lifetime));

@@ -225,7 +225,7 @@ async fn layer_marks_its_outage_hits() {
         app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
     };
     let text = async |response: Response| to_bytes(response.into_body(), 100).await.unwrap();
-    let any = ("user-agent", "test");
+    let any = ("referer", "/");
     server.kill();
     assert_eq!(text(send("GET", any).await).await, "run 1");
 

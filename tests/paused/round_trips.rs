@@ -23,7 +23,7 @@ use tokio::{
 use tower::{ServiceExt, service_fn};
 use tower_singleflight::{Group, Invalidation, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
 
-use crate::rig::{Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until_followed, until_stored};
+use crate::rig::{APP, Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until_followed, until_stored};
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
 async fn warm(group: &Group<String>, size: usize) {
@@ -190,8 +190,9 @@ fn request_key(path: &str) -> Key {
 }
 
 /// Returns a replica whose handler runs the job.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 fn app(redis: Redis, job: &Job) -> Router {
-    let layer = SingleflightLayer::new(redis, "test").ttl(LONG);
+    let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
     let layer = layer.key(|key| if key.head().uri.path().starts_with("/variant/") { key.part("de") } else { key });
     let job = job.clone();
     let handler = service_fn(move |_: Request| {
@@ -324,6 +325,61 @@ async fn concurrent_hits_share_commands() {
     for (n, value) in run("new").await {
         assert_eq!(value.unwrap(), format!("new {n}"));
     }
+}
+
+/// Returns the pages of a browser that requests this many at once.
+async fn browse(app: &Router, pages: usize) -> Vec<(Outcome, String)> {
+    let visits = (0..pages).map(|page| {
+        let request = Request::get(format!("/{page}"))
+            .header("host", "shop.test")
+            .header("user-agent", "Mozilla/5.0 (X11; Linux x86_64; rv:143.0) Gecko/20100101 Firefox/143.0")
+            .header("accept", "text/html,*/*;q=0.8")
+            .header("accept-language", "de,en;q=0.5");
+        let response = app.clone().oneshot(request.body(Body::empty()).unwrap());
+        async move {
+            let (head, body) = response.await.unwrap().into_parts();
+            let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+            (*head.extensions.get().unwrap(), text)
+        }
+    });
+    let pages = visits.collect::<JoinSet<_>>().join_all().await;
+    sleep(MOMENT).await;
+    pages
+}
+
+/// Fails if the hits of variants are not batched, if a batch misses an invalidation, or if the near cache does not serve them.
+#[tokio::test(start_paused = true)]
+async fn hits_of_a_browser_take_one_round_trip_or_none() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let layer = |redis| SingleflightLayer::new(redis, "pages").ttl(LONG);
+    let site = |redis| Router::new().route("/{page}", get(async |Path(page): Path<String>| page)).layer(layer(redis));
+    let app = site(proxies[0].connect().await);
+    browse(&app, 68).await;
+
+    let before = counts(&proxies);
+    browse(&app, 1).await;
+    assert_eq!(since(&before, &proxies), [(1, "HGET MGET".to_owned())]);
+
+    let before = counts(&proxies);
+    assert!(browse(&app, 68).await.iter().all(|(outcome, _)| matches!(outcome, Outcome::Hit { .. })));
+    let commands = since(&before, &proxies).remove(0).1;
+    assert!(commands.matches("MGET").count() < 17, "{commands}");
+
+    proxies[0].drop_messages(true);
+    layer(server.connect().await).handle().invalidate("http://shop.test/60").await.unwrap();
+    let mut pages = browse(&app, 68).await;
+    pages.retain(|(outcome, _)| *outcome == Outcome::Led);
+    assert_eq!(pages, [(Outcome::Led, "60".to_owned())]);
+
+    let proxies = [server.proxy()];
+    let app = site(proxies[0].connect_with(Redis::builder(APP).near_cache(1 << 20)).await);
+    for _ in 0..3 {
+        browse(&app, 1).await;
+    }
+    let before = counts(&proxies);
+    assert!(matches!(browse(&app, 1).await[0].0, Outcome::Hit { .. }));
+    assert!(!since(&before, &proxies)[0].1.contains("HGET"));
 }
 
 /// Returns the output of a call, and asserts its cost for the first replica, including what follows the answer.

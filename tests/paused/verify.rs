@@ -97,6 +97,7 @@ async fn hide_user(mut request: Request) -> Request {
 }
 
 impl Site {
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
     async fn new(configure: impl Fn(SingleflightLayer) -> SingleflightLayer) -> Self {
         let data = Arc::new(Data { started: Instant::now(), version: 0.into(), executions: 0.into() });
         let mut site =
@@ -104,7 +105,9 @@ impl Site {
         for _ in 0..2 {
             let redis = site.server.connect_with(Redis::builder(APP).outage_cache(LONG, 1 << 20)).await;
             let identity = Identity::new().ignore_header("cookie");
-            let layer = configure(SingleflightLayer::new(redis, "shop").ttl(LONG).identity(identity));
+            // Settings with which a personal page is shared by mistake.
+            let layer = SingleflightLayer::new(redis, "shop").key(|key| key.trust_vary()).identity(identity);
+            let layer = configure(layer.ignore_extensions([std::any::type_name::<User>()]).ttl(LONG));
             let app = Router::new()
                 .route("/pages/{page}", get(show).put(write))
                 .route("/lagging/{page}", get(show).layer(layer.clone().verify(0.0)))

@@ -122,7 +122,9 @@ where
 }
 
 fn new_layer(backend: &Memory, name: &str) -> SingleflightLayer {
-    SingleflightLayer::new(backend.clone(), name).ttl(TTL)
+    SingleflightLayer::new(backend.clone(), name)
+        .ttl(TTL)
+        .ignore_extensions([std::any::type_name::<crate::site::Sent>()])
 }
 
 #[expect(clippy::redundant_closure_for_method_calls, reason = "a path to the method is not generic over its lifetime")]
@@ -143,6 +145,7 @@ fn configure(program: &Program, layer: SingleflightLayer, settings: &[Setting]) 
             layer.key(move |key| key.path_pattern(&pattern))
         }
         Setting::Language => layer.key(|key| key.header("accept-language")),
+        Setting::TrustVary => layer.key(|key| key.trust_vary()),
         Setting::Bypass => layer.key(|key| key.bypass()),
         Setting::Limit(Limit::Plain(limit)) => layer.max_executions(limit),
         Setting::Limit(Limit::Named(limit)) => layer.max_executions(ExecutionLimit::named(format!("db{limit}"), limit)),

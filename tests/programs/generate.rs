@@ -213,6 +213,7 @@ fn setting(focus: usize, resource: Option<usize>) -> BoxedStrategy<Setting> {
         (2, Just(Setting::IgnoreHost).boxed()),
         (2, own.prop_map(Setting::PathPattern).boxed()),
         (2, Just(Setting::Language).boxed()),
+        (2, Just(Setting::TrustVary).boxed()),
         (1, Just(Setting::Bypass).boxed()),
         (4, limit.prop_map(Setting::Limit).boxed()),
         (

@@ -29,6 +29,7 @@ pub struct Meaning {
     ignores_host: bool,
     ignores_id_of: Vec<usize>,
     has_language: bool,
+    trusts_vary: bool,
     invalidation: Invalidation,
 }
 
@@ -46,6 +47,7 @@ impl Meaning {
                 Setting::IgnoreHost => sum.ignores_host = true,
                 Setting::PathPattern(resource) => sum.ignores_id_of.push(resource),
                 Setting::Language => sum.has_language = true,
+                Setting::TrustVary => sum.trusts_vary = true,
                 Setting::Bypass => sum.bypasses = true,
                 Setting::Limit(limit) => sum.limit = Some(limit),
                 Setting::Invalidation(invalidation) => sum.invalidation = invalidation,
@@ -102,7 +104,7 @@ pub fn varies(program: &Program, call: &Call) -> bool {
 pub fn page(program: &Program, read: &Call) -> String {
     let layer = Meaning::innermost(program, read);
     let mut parts = layer.user(read);
-    parts.extend(read.language.filter(|_| layer.has_language || varies(program, read)));
+    parts.extend(read.language.filter(|_| layer.has_language || !layer.trusts_vary || varies(program, read)));
     if let Method::Search(words) = read.method {
         parts.push(words);
     }

@@ -100,6 +100,7 @@ fn settings(program: &Program, settings: &[Setting]) -> String {
         Setting::PathPattern(resource) => {
             format!(".key(|key| key.path_pattern({:?}))", program.path(resource, "{_id}"))
         }
+        Setting::TrustVary => ".key(|key| key.trust_vary())".into(),
         Setting::Language => ".key(|key| key.header(\"accept-language\"))".into(),
         Setting::Bypass => ".key(|key| key.bypass())".into(),
         Setting::Limit(Limit::Plain(limit)) => format!(".max_executions({limit})"),

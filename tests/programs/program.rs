@@ -77,6 +77,7 @@ pub enum Setting {
     /// Ignores the id of this resource.
     PathPattern(usize),
     Language,
+    TrustVary,
     Bypass,
     Limit(Limit),
     Invalidation(Invalidation),

@@ -1,6 +1,7 @@
 //! The advice of the guides about sessions and authentication, and what happens without it.
 
 use std::{
+    any::type_name,
     collections::HashSet,
     sync::{
         Arc,
@@ -103,10 +104,21 @@ async fn sessions_inside_the_layer_give_each_visitor_a_token() {
     assert!(matches!(outcome, Outcome::Hit { .. }), "{outcome}");
 }
 
-/// The reason for the advice: the layer cannot see a cookie that is set outside it.
+/// Declares the extensions of a session, against the advice of the log.
+fn blind_to_sessions() -> SingleflightLayer {
+    layer().ignore_extensions(["tower_cookies::Cookies", "tower_sessions_core::session::Session"])
+}
+
+/// The layer cannot see a cookie that is set outside it, but it sees the session.
 #[tokio::test(start_paused = true)]
-async fn sessions_outside_the_layer_share_one_token() {
-    assert_eq!(log_in(shop().layer(layer()).layer(sessions())).await, (1, 1));
+async fn sessions_outside_the_layer_give_each_visitor_a_token() {
+    let log = Log::install();
+    let layer = layer().invalidation(Invalidation::new().route("/login", []));
+    assert_eq!(log_in(shop().layer(layer).layer(sessions())).await, (VISITORS, VISITORS));
+    let advice = "move its middleware inside the layer";
+    log.assert(&[&["`tower_cookies::Cookies`", advice], &["`tower_sessions_core::session::Session`", advice]]);
+
+    assert_eq!(log_in(shop().layer(blind_to_sessions()).layer(sessions())).await, (1, 1));
 }
 
 /// The advice for a session layer that has to be outside, because authentication needs it.
@@ -115,7 +127,7 @@ async fn private_response_is_safe_with_sessions_outside_the_layer() {
     let private = axum::middleware::map_response(async |response: axum::response::Response| {
         ([("cache-control", "private")], response)
     });
-    assert_eq!(log_in(shop().layer(private).layer(layer()).layer(sessions())).await, (VISITORS, VISITORS));
+    assert_eq!(log_in(shop().layer(private).layer(blind_to_sessions()).layer(sessions())).await, (VISITORS, VISITORS));
 }
 
 #[derive(Clone)]
@@ -139,22 +151,27 @@ async fn own_pages(layer: SingleflightLayer) -> usize {
     own
 }
 
+fn blind_to_users() -> SingleflightLayer {
+    layer().ignore_extensions([type_name::<User>()])
+}
+
 fn per_user() -> Identity {
     Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn user_in_an_extension_needs_a_partition() {
-    assert_eq!(own_pages(layer()).await, 1);
-
+async fn user_in_an_extension_receives_their_own_page() {
+    assert_eq!(own_pages(layer()).await, VISITORS);
     assert_eq!(own_pages(layer().identity(per_user())).await, VISITORS);
+
+    assert_eq!(own_pages(blind_to_users()).await, 1);
 }
 
 /// Fails if shadow mode harms a visitor, misses the token that the layer cannot see, or reports a page that is safe.
 #[tokio::test(start_paused = true)]
 async fn shadow_mode_reports_a_login_page_and_no_public_page() {
     let log = Log::install();
-    let layer = || layer().invalidation(Invalidation::new().route("/login", []));
+    let layer = || blind_to_sessions().invalidation(Invalidation::new().route("/login", []));
     let app = shop().layer(layer().mode(Mode::Shadow)).layer(sessions());
     for _ in 0..VISITORS {
         Browser::default().send(&app, "GET", "/products", String::new()).await;
@@ -170,9 +187,9 @@ async fn shadow_mode_reports_a_login_page_and_no_public_page() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shadow_mode_reports_a_user_in_an_extension() {
+async fn shadow_mode_reports_a_user_in_a_declared_extension() {
     let log = Log::install();
-    assert_eq!(own_pages(layer().mode(Mode::Shadow)).await, VISITORS);
+    assert_eq!(own_pages(blind_to_users().mode(Mode::Shadow)).await, VISITORS);
     sleep(Duration::from_secs(1)).await;
     log.assert(&[&[
         "route \"/profile\"",

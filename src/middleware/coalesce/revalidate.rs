@@ -156,6 +156,7 @@ pub(super) fn with_own_headers(mut response: Reply, head: &Parts) -> Reply {
         .iter()
         .filter(|(name, _)| *name == SET_COOKIE || is_token(name) || describes_request(name.as_str()));
     response.headers_mut().extend(own.map(|(name, line)| (name.clone(), line.clone())));
+    response.extensions_mut().extend(head.extensions.clone());
     response
 }
 

@@ -289,7 +289,10 @@ impl Observed for Shadowed {
         let is_recorded = decision.is_recorded();
         let (freshness, tags) = match (decision.cacheability, decision.shared) {
             (Cacheability::Failed(_), _) => return Sharing::Failed,
-            (_, Err(unshared)) => return self.refused(unshared.reason(config, &head).0),
+            (_, Err(unshared)) => {
+                self.context.diagnostics().on_unshared(&head);
+                return self.refused(unshared.reason(config, &head).0);
+            }
             (_, Ok(shared)) if !is_recorded => return Sharing::Waiting { reason: "stream", tags: shared.tags },
             (Cacheability::WaitingOnly(_), Ok(shared)) => (shared.freshness.limited_to(Duration::ZERO), shared.tags),
             (_, Ok(shared)) => (shared.freshness, shared.tags),

@@ -117,8 +117,11 @@ impl Sharing<'_> {
 
         let is_permitted = match occasion {
             Occasion::New { .. } => true,
-            // A cookie in a 304 is for the client of the leader, although it is not part of the renewed response.
-            Occasion::Renewed { not_modified, .. } => !not_modified.headers.contains_key(SET_COOKIE),
+            // A cookie or an extension in a 304 is for the client of the leader, although it is not part of the renewed response.
+            Occasion::Renewed { not_modified, .. } => {
+                !not_modified.headers.contains_key(SET_COOKIE)
+                    && !self.config.cache.extensions.has_unknown(&not_modified.extensions)
+            }
             // "Responses to POST requests are only cacheable when they include explicit freshness information" (RFC 9110 §9.3.3).
             Occasion::Posted => {
                 matches!(cacheability, Cacheability::Cacheable(_)) && self.declared_lifetime(head, time).is_some()

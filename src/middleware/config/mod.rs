@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
 use super::{
     limits::Limits,
+    outcome::BypassReason,
     request::{grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, paths::Paths},
     response::{
         cache_status::CacheStatus, caching::CacheConfig, comparison::Comparable, semantics::ResponseSemantics,
@@ -72,7 +73,7 @@ impl Config {
     /// Returns the defaults for a layer with this name.
     pub(super) fn new(name: &str, semantics: ResponseSemantics) -> Self {
         Self {
-            keys: Keys { layer: name.into(), refine: None, shares_streams: false, is_outgoing: false },
+            keys: Keys { layer: name.into(), ..Keys::default() },
             identity: Identity::default(),
             cache: CacheConfig::default(),
             tags: TagConfig::default(),
@@ -112,9 +113,21 @@ impl Config {
         self.scope.is_none() && self.cache.stale_while_revalidate.is_zero()
     }
 
-    /// Returns whether reads that bypass need a permit.
+    /// Returns whether reads that bypass need a permit, such as those of signed-in users.
     pub(super) fn limits_bypassed(&self) -> bool {
         self.limit_bypassed && self.limiter.is_some()
+    }
+
+    /// Returns whether a read that bypasses for this reason needs a permit.
+    pub(super) fn limits_bypass(&self, reason: BypassReason) -> bool {
+        self.limiter.is_some()
+            && match reason {
+                // One middleware or header can cause these for all reads, and a service must not lose its cache and its limit together.
+                BypassReason::Extension | BypassReason::UniqueHeader => true,
+                // A replica must not fail its health check because the database is busy.
+                BypassReason::Probe => false,
+                _ => self.limit_bypassed,
+            }
     }
 
     /// Gives the key of a read the tags with which the rules of its family purge its response.

@@ -127,6 +127,8 @@ impl Context {
     pub(crate) fn configure(self: &mut Arc<Self>, set: impl FnOnce(&mut Config)) {
         let context = Arc::make_mut(self);
         set(&mut context.config);
+        context.config.keys.trusts_vary = context.config.cache.http.is_some();
+        context.config.keys.seen = Arc::default();
         context.config.update_family();
         if context.config.tags.ignores_case() {
             context.engine.process_state().tag_case.ignore();
@@ -140,7 +142,9 @@ impl Context {
         (0..depth).fold(self, |context, above| {
             context.deeper.get_or_init(|| {
                 let position = new_position(&context.config, above + 1);
-                Arc::new(Self { position, deeper: OnceLock::new(), ..Self::clone(context) })
+                let mut deeper = Self { position, deeper: OnceLock::new(), ..Self::clone(context) };
+                deeper.config.keys.seen = Arc::default();
+                Arc::new(deeper)
             })
         })
     }

@@ -1,30 +1,23 @@
 //! Names the headers, cookies and bodies that keep requests from sharing the right response, each with its remedy or its guide.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use http::{HeaderName, header::COOKIE, request::Parts};
 
 use super::{
     grpc::UnlistedCalls,
-    inspection::{HEADER_GUIDE, InspectedLayer, Inspections, KEY_GUIDE, MAX_NAME, identity_guide},
+    inspection::{HEADER_GUIDE, InspectedLayer, Inspections, MAX_NAME, identity_guide},
 };
 use crate::{
-    bounded::{Table, Throttle},
-    key::Digest,
+    bounded::Throttle,
     middleware::{
         outcome::BypassReason,
         request::{
-            classify::lines_with_reason,
-            grpc_key::CallKeys,
-            header_kind::{is_forwarding, selects_fragment},
-            identity::Identity,
-            key::{KeyInputs, Keys},
-            nesting::UnlessTakenOver,
+            classify::lines_with_reason, grpc_key::CallKeys, identity::Identity, key::Keys, nesting::UnlessTakenOver,
         },
     },
     monitor::log_due,
     semantics::grpc::message::{is_grpc, is_grpc_web},
-    sync::lock,
 };
 
 #[derive(Default)]
@@ -34,9 +27,6 @@ pub(super) struct Causes {
     pub(super) compressed_calls: Inspections,
     /// Set after the warning, so that later requests take no lock.
     pub(super) unknown_axum: OnceLock<()>,
-    misses: Inspections,
-    /// The hash of the last value of each forwarded header, by the key of its URI.
-    values: Mutex<Table<(Digest, String), u64, 4096>>,
 }
 
 impl Causes {
@@ -86,29 +76,6 @@ impl Causes {
                  `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
             );
         }
-    }
-
-    /// Names the headers that are in the key by default, and have given requests for one URI different keys.
-    pub(super) fn inspect_key(&self, layer: InspectedLayer<'_>, head: &Parts) {
-        if !self.misses.is_due() || !head.headers.keys().any(is_forwarding) {
-            return;
-        }
-        let Some(KeyInputs { uri, forwarded, .. }) = layer.config.keys.inputs(head) else { return };
-        let uri = uri.digest();
-
-        for (name, hash) in forwarded {
-            if !selects_fragment(name) && name.as_str().len() <= MAX_NAME && self.has_changed(uri, name, hash) {
-                log_due!(
-                    INFO ONCE, layer.warnings, "key", name;
-                    "requests for one URI do not share a response in the layer {layer:?}, because their header {name:?} differs and \
-                     is part of the key by default; see the guide {KEY_GUIDE}"
-                );
-            }
-        }
-    }
-
-    fn has_changed(&self, uri: Digest, name: &HeaderName, hash: u64) -> bool {
-        lock(&self.values).replace((uri, name.to_string()), hash).is_some_and(|last| last != hash)
     }
 }
 

@@ -13,6 +13,7 @@ mod savings;
 mod settings;
 mod state;
 mod tags;
+mod unknown;
 
 use std::sync::Arc;
 
@@ -100,6 +101,7 @@ impl<'a> Diagnostics<'a> {
                 if self.is_http() {
                     state.causes.inspect_bypass(layer, head, reason);
                 }
+                state.unknown.inspect_bypass(layer, head, reason);
                 Observation { sample: None, route: tags::route_of_bypass(layer, head), bypass: Some(reason) }
             }
             Purpose::Write => {
@@ -117,10 +119,15 @@ impl<'a> Diagnostics<'a> {
     }
 
     fn inspect_coalesced(self, head: &Parts) {
-        match self.is_http() {
-            true => self.state.causes.inspect_key(self.layer, head),
-            false => self.state.named.method_names.inspect(self.layer, head),
+        self.state.unknown.inspect_key(self.layer, head);
+        if !self.is_http() {
+            self.state.named.method_names.inspect(self.layer, head);
         }
+    }
+
+    /// No other client receives this response, or would in the mode "on".
+    pub(crate) fn on_unshared(self, head: &response::Parts) {
+        self.state.unknown.inspect_response(self.layer, head);
     }
 
     /// The call of the inner service has come to a result.
@@ -176,7 +183,10 @@ impl<'a> Diagnostics<'a> {
     pub(crate) fn on_setup(self, setup: Setup<'_>) {
         match setup {
             Setup::Method(role, method) => self.state.named.method_names.add(role, method),
-            Setup::Done => settings::inspect(self.layer),
+            Setup::Done => {
+                settings::inspect(self.layer);
+                unknown::inspect_names(self.layer);
+            }
         }
     }
 }

@@ -162,14 +162,14 @@ impl SampledRead {
 
         // The `key` closure of the application must not see the requests that bypass before it is asked.
         let is_asked = head.method == Method::GET && lines().all(|(.., reason)| reason == BypassReason::Identity);
-        let key = if is_asked { config.keys.inputs(head) } else { None };
+        let key = if is_asked { config.keys.inputs(head, &config.identity) } else { None };
         if let Some(key) = &key {
             for pair in key.query.split('&').filter(|pair| !pair.is_empty()) {
                 // Text without `=` may be a value.
                 let name = pair.split_once('=').map(|(name, _)| name);
                 read.add_keyed(describe("query parameter", name), xxh3_64(pair.as_bytes()), false);
             }
-            for (name, hash) in &key.forwarded {
+            for (name, hash) in &key.by_default {
                 read.add_keyed(describe("header", Some(name.as_str())), *hash, false);
             }
             for (name, line) in head.headers.iter().filter(|(name, _)| key.added.contains(name)) {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings};
+use super::{causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings, unknown::Unknown};
 use crate::{backend::AnyBackend, bounded::Throttle};
 
 /// Shared by a layer and its clones.
 pub(crate) struct DiagnosticsState {
     /// The requests of one layer must not use up the inspections of another that only has the same name.
     pub(super) causes: Causes,
+    pub(super) unknown: Unknown,
     pub(super) named: Arc<NamedState>,
 }
 
@@ -25,6 +26,6 @@ pub(super) struct NamedState {
 impl DiagnosticsState {
     pub(crate) fn of(backend: &AnyBackend, layer: &str) -> Arc<Self> {
         let named = backend.process_state().named(layer, Arc::default);
-        Arc::new(Self { causes: Causes::default(), named })
+        Arc::new(Self { causes: Causes::default(), unknown: Unknown::default(), named })
     }
 }

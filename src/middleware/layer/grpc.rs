@@ -1,6 +1,6 @@
 //! The layer for gRPC, with all its settings.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, mem, sync::Arc, time::Duration};
 
 use http::{request, response};
 use tower_layer::Layer;
@@ -48,16 +48,16 @@ use crate::{
 /// // tonic::transport::Server::builder().layer(layer).add_service(..)
 /// ```
 ///
-/// Two calls are identical if their [host](Self::key), method, message, encodings and declared [metadata](Self::metadata) are
-/// equal. All callers receive the same message, metadata and trailers, but each keeps its own deadline. By default, a status
+/// Two calls are identical if their [host](Self::key), method, message and metadata are equal, apart from
+/// [metadata such as trace ids](RequestKey). All callers receive the same message, metadata and trailers, but each keeps its own deadline. By default, a status
 /// other than `OK` is returned only to the call that produced it, and the waiting calls retry.
 ///
-/// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. Callers that differ
-/// only in their TLS client certificate share responses, so separate them with [`Identity::partition_by`].
+/// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. So does a call
+/// with an [unknown extension](Self::ignore_extensions), such as a user from an interceptor or the `TlsConnectInfo` of tonic's TLS.
 ///
 /// If only some methods return personal data, ignore the credential, and let `partition_by` return a constant for the public methods and
-/// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients#grpc-servers). Do not give the public methods a
-/// clone, because it keeps the personal methods too. Wherever you ignore a credential, the handler must check no permission; otherwise,
+/// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients#grpc-servers).
+/// Wherever you ignore a credential, the handler must check no permission; otherwise,
 /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
 ///
 /// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
@@ -78,11 +78,26 @@ use crate::{
 ///   `Server`, or one typo. If that method really changes no reply, give it a rule with an empty list.
 /// - A method to invalidate is missing from `methods`, which lists other methods of its service.
 /// - A write is also listed in `methods`, so it counts as a read.
-#[derive(Clone)]
 #[must_use]
 pub struct GrpcSingleflightLayer {
     context: Arc<Context>,
     calls: Arc<CallKeys>,
+    inherited: Inherited,
+}
+
+/// How many of the methods and of the streams of a layer come from its original. They are at the start of their lists.
+#[derive(Default)]
+struct Inherited {
+    methods: usize,
+    streams: usize,
+}
+
+impl Clone for GrpcSingleflightLayer {
+    fn clone(&self) -> Self {
+        let inherited =
+            Inherited { methods: self.calls.methods.len(), streams: self.context.config.stream_methods.len() };
+        Self { context: Arc::clone(&self.context), calls: Arc::clone(&self.calls), inherited }
+    }
 }
 
 impl GrpcSingleflightLayer {
@@ -95,10 +110,9 @@ impl GrpcSingleflightLayer {
     ///
     /// If `name` is empty, or is not visible ASCII.
     pub fn new(backend: impl Backend, name: &str) -> Self {
-        let calls =
-            CallKeys { methods: Vec::new(), message_keys: Vec::new(), metadata: Vec::new(), max_message: 64 << 10 };
+        let calls = CallKeys { max_message: 64 << 10, ..CallKeys::default() };
         let context = named(backend.into_any_backend(), name, ResponseSemantics::Grpc(ShareableCodes::default()));
-        Self { context: Arc::new(context), calls: Arc::new(calls) }
+        Self { context: Arc::new(context), calls: Arc::new(calls), inherited: Inherited::default() }
     }
 
     /// Adds methods to coalesce, such as `/hello.Greeter/SayHello`. A trailing `*` matches all methods with that prefix.
@@ -106,12 +120,20 @@ impl GrpcSingleflightLayer {
     /// The methods must be unary and read-only. For server streaming, see [`share_streams`](Self::share_streams). The layer logs
     /// a warning if a path matches no call, but resembles a method that is called.
     ///
-    /// **A clone keeps the methods of its original**, so its other settings, such as [`identity`](Self::identity), apply to those too.
+    /// On a clone, the first call replaces the methods and streams of the original, so that the clone's other settings, such as
+    /// [`identity`](Self::identity), apply only to its own. Further calls and [settings files](Self::settings) add.
     ///
     /// # Panics
     ///
     /// If a path is not in one of these forms.
-    pub fn methods(self, paths: impl Strings) -> Self {
+    pub fn methods(mut self, paths: impl Strings) -> Self {
+        let Inherited { methods, streams } = mem::take(&mut self.inherited);
+        self.set(|config| drop(config.stream_methods.drain(..streams)))
+            .set_calls(|calls| drop(calls.methods.drain(..methods)))
+            .add_methods(paths)
+    }
+
+    pub(crate) fn add_methods(self, paths: impl Strings) -> Self {
         let methods = self.listed("methods", paths);
         self.set_calls(|calls| calls.methods.extend(methods))
     }
@@ -195,7 +217,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| Arc::make_mut(&mut config.invalidation.rules).add(rule))
     }
 
-    /// Adds metadata to the key, for handlers that read it.
+    /// Adds metadata to the key that is [not there by default](RequestKey), such as a credential. Calls with it then no longer bypass.
     ///
     /// # Panics
     ///
@@ -208,8 +230,8 @@ impl GrpcSingleflightLayer {
 
     /// Customizes the key, which decides which calls count as identical. Repeated calls to this method accumulate.
     ///
-    /// Only the host methods of [`RequestKey`], `header`, `part` and `bypass` have an effect. The gRPC method and the message are
-    /// always part of the key, and forwarding headers are not.
+    /// The methods of [`RequestKey`] for the path and the query have no effect: the gRPC method and the message are always part of the
+    /// key. With `trust_vary`, the key has only the encodings and the declared [`metadata`](Self::metadata).
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -247,7 +269,8 @@ impl GrpcSingleflightLayer {
     /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#grpc-clients), like
     /// [`SingleflightLayer::outgoing`](crate::SingleflightLayer::outgoing). The key then has the scheme, host and port of a call's URI.
     ///
-    /// tonic's `Channel` adds its address only after the layer has seen the call, so add that address with [`RequestKey::part`].
+    /// tonic's `Channel` adds its address only after the layer has seen the call. Calls that name no host are therefore shared only
+    /// within one wrapped client and its clones. To share them across replicas, add the address with [`RequestKey::part`].
     pub fn outgoing(self) -> Self {
         self.set(|config| config.keys.is_outgoing = true)
     }
@@ -386,6 +409,16 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.identity = identity)
     }
 
+    /// Declares types of extensions that are equal for all clients, like
+    /// [`SingleflightLayer::ignore_extensions`](crate::middleware::SingleflightLayer::ignore_extensions).
+    ///
+    /// # Panics
+    ///
+    /// If a name lacks its path.
+    pub fn ignore_extensions(self, names: impl Strings) -> Self {
+        self.set(|config| names.into_iter().for_each(|name| config.cache.extensions.declare(name.as_ref())))
+    }
+
     /// Sets timeouts and memory limits: see [`Limits`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.set_limits(limits))
@@ -467,9 +500,14 @@ pub(crate) fn is_shareable_code(code: u32) -> bool {
 impl<S> Layer<S> for GrpcSingleflightLayer {
     type Service = Singleflight<S, Grpc>;
 
+    #[expect(clippy::disallowed_methods, reason = "no client of any replica may have the same id")]
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
         self.context.diagnostics().on_setup(Setup::Done);
-        Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(Arc::clone(&self.calls)) }
+        let mut calls = Arc::clone(&self.calls);
+        if self.context.config.keys.is_outgoing {
+            Arc::make_mut(&mut calls).client = Some(rand::random());
+        }
+        Singleflight { inner, context: Arc::clone(&self.context), traffic: Grpc(calls) }
     }
 }
 

@@ -27,6 +27,7 @@ use crate::{
             cache_status::CacheStatus, caching::Share, http_caching::HttpCaching, semantics::ResponseSemantics,
         },
         service::{Http, HttpWithBody, Singleflight},
+        strings::Strings,
     },
 };
 
@@ -167,7 +168,8 @@ impl<M> SingleflightLayer<M> {
     /// Lets the response's `Cache-Control` decide whether it is shared and how long it is cached, as in RFC 9111.
     ///
     /// The TTL then becomes the default for responses that declare no lifetime. The stale windows become defaults too, unless a
-    /// response has `must-revalidate`, `proxy-revalidate` or `s-maxage`.
+    /// response has `must-revalidate`, `proxy-revalidate` or `s-maxage`. Like any HTTP cache, the layer then
+    /// [trusts `Vary`](RequestKey::trust_vary) to name the headers that a response depends on.
     pub fn http_caching(self, http_caching: HttpCaching) -> Self {
         self.set(|config| config.cache.http = Some(http_caching))
     }
@@ -277,6 +279,27 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.identity = identity)
     }
 
+    /// Declares types of extensions that are equal for all clients, such as a database pool. Repeated calls add further types.
+    ///
+    /// A request with an unknown extension bypasses the layer, because outer middleware may have put a user, a session or a nonce
+    /// there. A response with one is not shared, because its copies would lack it. See [Extensions](crate::docs::keys#extensions).
+    ///
+    /// Write each name as the log prints it, or use [`type_name`](std::any::type_name):
+    ///
+    /// ```
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// # struct Config;
+    /// let layer = SingleflightLayer::new(Memory::new(), "shop")
+    ///     .ignore_extensions(["sqlx_core::pool::Pool<sqlx_postgres::database::Postgres>", std::any::type_name::<Config>()]);
+    /// ```
+    ///
+    /// # Panics
+    ///
+    /// If a name lacks its path, as `"Config"` does.
+    pub fn ignore_extensions(self, names: impl Strings) -> Self {
+        self.set(|config| names.into_iter().for_each(|name| config.cache.extensions.declare(name.as_ref())))
+    }
+
     /// Sets which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates: see [`Invalidation`].
     pub fn invalidation(self, invalidation: Invalidation) -> Self {
         self.set(|config| config.invalidation = invalidation)
@@ -292,7 +315,8 @@ impl<M> SingleflightLayer<M> {
     ///
     /// Pass a number, or an [`ExecutionLimit`] to share the limit with other layers and groups. Misses above the limit are
     /// queued, and served in order until clients give up or the queue keeps growing. Hits, followers and writes take no permit, and reads
-    /// that bypass take one only with [`limit_bypassed`](Self::limit_bypassed). [`Limits::wait_timeout`] and [`Limits::max_waiters`] bound the queue, and [`Limits::overload`] decides what
+    /// that bypass take one only with [`limit_bypassed`](Self::limit_bypassed), or because of an unknown extension or a unique header.
+    /// [`Limits::wait_timeout`] and [`Limits::max_waiters`] bound the queue, and [`Limits::overload`] decides what
     /// happens beyond those bounds. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
     /// # Panics
@@ -307,7 +331,7 @@ impl<M> SingleflightLayer<M> {
     /// [`max_executions`](Self::max_executions) too. They still share nothing. Without that limit, the layer logs a warning. Default: off.
     ///
     /// Such a read returns its permit with the head of its response, so give long polls a clone that turns this off and
-    /// bypasses for guests too. Writes, uploads and upgrades take no permit. Of several layers on a path, the innermost one
+    /// bypasses for guests too. Writes, uploads, upgrades and health checks take no permit. Of several layers on a path, the innermost one
     /// decides. See [Protecting the database](crate::docs::database#reads-that-bypass).
     ///
     /// A read keeps its permit if its client leaves, and for up to `max_work` if it hangs. In a lasting overload,
@@ -361,8 +385,8 @@ impl<M> SingleflightLayer<M> {
     ///
     /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
     /// during a background refresh, and after the leading request or a write has been dropped. With this setting, early refreshes
-    /// run in the background too. `scope` is called within each
-    /// request that may lead, but the future it returns runs only if the inner service does. That future must await the call.
+    /// run in the background too. `scope` is called within each request that may lead, but the future it returns runs only if the
+    /// inner service does. That future must await the call.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};

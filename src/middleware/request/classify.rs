@@ -46,7 +46,7 @@ pub(crate) fn scan_headers<'h>(
     has_partition: bool,
     content: Content,
 ) -> Result<Scan<'h>, BypassReason> {
-    let mut scan = Scan::default();
+    let mut scan = Scan { has_partition, ..Scan::default() };
     for (name, line) in headers {
         let kind = HeaderKind::of(name);
         scan.add(name, line, kind);
@@ -174,6 +174,7 @@ pub(crate) struct Scan<'h> {
     pub(crate) has_conditions: bool,
     /// A header identifies a user.
     pub(crate) has_identity: bool,
+    pub(super) has_partition: bool,
     /// The client asks for an event stream.
     pub(super) accepts_events: bool,
     /// Which of the [`FRAGMENT_TYPES`] the client accepts.
@@ -223,6 +224,10 @@ impl<'h> Scan<'h> {
     /// Returns the reason why the request bypasses, unless the settings of the layer give it a key.
     pub(crate) fn reason(&self) -> Option<BypassReason> {
         self.accepts_events.then_some(BypassReason::EventStream).or(self.has_identity.then_some(BypassReason::Identity))
+    }
+
+    pub(super) fn with_partition(self, has_partition: bool) -> Self {
+        Self { has_partition, ..self }
     }
 
     /// Returns the value of `Host`, if there is exactly one.

@@ -16,8 +16,9 @@ use super::{
     grpc_message::MessageKey,
     identity::Identity,
     key::{Keys, bounded},
+    probe::is_probe,
     route_id::route_id,
-    target::original,
+    target::{original, sent_authorities},
 };
 use crate::{
     key::Key,
@@ -32,12 +33,14 @@ use crate::{
 const DOMAIN: &str = "grpc call 3";
 
 /// The settings for the keys of calls.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CallKeys {
     pub(crate) methods: Vec<MethodPattern>,
     pub(crate) message_keys: Vec<(MethodPattern, MessageKey)>,
     pub(crate) metadata: Vec<HeaderName>,
     pub(crate) max_message: usize,
+    /// Stands for the client that an outgoing layer wraps, whose address the layer may not see.
+    pub(crate) client: Option<u128>,
 }
 
 /// The path of a method, or a prefix of paths.
@@ -117,6 +120,9 @@ impl CallKeys {
         if !is_grpc(&head.headers) {
             return Some(BypassReason::Content);
         }
+        if !keys.is_outgoing && is_probe(head) {
+            return Some(BypassReason::Probe);
+        }
         let reason = header_reason(&head.headers, identity, has_partition, Content::Read)?;
         let in_key = || [self.metadata.clone(), keys.added_headers(head)].concat();
         let is_known = reason == BypassReason::Identity && identity.is_known_from(&in_key(), &head.headers);
@@ -128,10 +134,17 @@ impl CallKeys {
         self.message_keys.iter().rfind(|(method, _)| method.matches(head.uri.path()))
     }
 
-    /// Returns the key of a call with this message, or `None` if its host is ambiguous or the application excludes it.
-    pub(crate) fn of(&self, keys: &Keys, codes: ShareableCodes, head: &Parts, message: &[u8]) -> Option<Key> {
+    /// Returns the key of a call with this message, or the reason why it bypasses.
+    pub(crate) fn of(
+        &self,
+        keys: &Keys,
+        identity: (&Identity, bool),
+        codes: ShareableCodes,
+        head: &Parts,
+        message: &[u8],
+    ) -> Result<Key, BypassReason> {
         let uri = original(head);
-        let chosen = keys.of_call(head)?;
+        let chosen = keys.of_call(head, identity, &self.metadata)?;
         let key = Key::builder(DOMAIN).part(&*keys.layer).part(bounded(chosen.host.as_bytes()));
         // As the client sent it, and as a router may have changed it.
         let key = [uri, &head.uri].into_iter().fold(key, |key, uri| {
@@ -152,7 +165,14 @@ impl CallKeys {
             .fold(key, |key, name| key.part(name).group(head.headers.get_all(name)));
         let key = key.group(accepted_encodings(&head.headers));
         let key = chosen.variant.iter().fold(key, |key, variant| key.part(bounded(variant.canonical())));
-        Some(key.finish().with_route(route_id(head, keys.is_outgoing, None)))
+        let key = chosen.header_set.iter().fold(key, |key, hash| key.part("metadata").part(hash));
+        let key = match self.client {
+            Some(client) if !chosen.has_part && sent_authorities(head, &head.uri).next().is_none() => {
+                key.part("client").part(client.to_be_bytes())
+            }
+            _ => key,
+        };
+        Ok(key.finish().with_route(route_id(head, keys.is_outgoing, None)))
     }
 }
 

@@ -77,6 +77,16 @@ impl HeaderKind {
             return kind;
         }
         let name = name.as_str();
+        // Most requests of a browser, or behind a proxy, have these. The order saves a search.
+        match name {
+            "priority" | "sec-ch-ua" | "sec-ch-ua-mobile" | "sec-ch-ua-platform" | "sec-fetch-dest"
+            | "sec-fetch-mode" | "sec-fetch-site" | "sec-fetch-user" | "traceparent" | "x-forwarded-for"
+            | "x-real-ip" | "x-request-id" => {
+                return Self::Other;
+            }
+            "x-forwarded-host" | "x-forwarded-port" | "x-forwarded-proto" => return Self::Forwarding,
+            _ => {}
+        }
         if !name.bytes().map(char::from).any(is_like_hyphen) {
             return Self::of_custom(name);
         }
@@ -118,9 +128,6 @@ impl HeaderKind {
 
     fn of_custom(name: &str) -> Self {
         match name {
-            // Most requests behind a proxy have these. The order saves a search.
-            "traceparent" | "x-forwarded-for" | "x-real-ip" | "x-request-id" => Self::Other,
-            "x-forwarded-host" | "x-forwarded-port" | "x-forwarded-proto" => Self::Forwarding,
             _ if is_harmless(name) => Self::Other,
             "x-http-method"
             | "x-http-method-override"
@@ -180,20 +187,19 @@ pub(crate) fn is_identity(name: &HeaderName) -> bool {
 
 /// Returns whether a header is [`HeaderKind::Forwarding`]. For most others, this is faster than to determine their kind.
 pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
-    let may_be = || contains_target(name.as_str()) || selects_fragment(name) || name.as_str().contains(is_like_hyphen);
+    let may_be = || {
+        contains_target(name.as_str()) || is_fragment_header(name.as_str()) || name.as_str().contains(is_like_hyphen)
+    };
     match HeaderKind::of_standard(name) {
         Some(kind) => kind == HeaderKind::Forwarding,
         None => may_be() && HeaderKind::of(name) == HeaderKind::Forwarding,
     }
 }
 
-/// Returns whether a browser requests a part of a page with this header. Such requests are meant to have their own key.
-pub(crate) fn selects_fragment(name: &HeaderName) -> bool {
-    is_fragment_header(name.as_str())
-}
-
+/// Returns whether a browser requests a part of a page with this header.
+///
 /// Few handlers list these headers in `Vary`. Inertia's protocol names only `X-Inertia` there, even for a partial reload.
-fn is_fragment_header(name: &str) -> bool {
+pub(crate) fn is_fragment_header(name: &str) -> bool {
     // Not the whole prefix, because mobile gateways use it for the subscriber and the device.
     if let Some(unpoly) = name.strip_prefix("x-up-") {
         let option = unpoly.strip_prefix("fail-").unwrap_or(unpoly);
@@ -227,8 +233,8 @@ fn is_fragment_header(name: &str) -> bool {
 }
 
 /// Returns whether a forwarding header may contain the path and the query of the request.
-pub(super) fn may_contain_query(name: &HeaderName) -> bool {
-    ["-path", "-uri", "-url"].iter().any(|ending| name.as_str().ends_with(ending))
+pub(super) fn may_contain_query(name: &str) -> bool {
+    ["-path", "-uri", "-url"].iter().any(|ending| name.ends_with(ending))
 }
 
 fn contains_target(name: &str) -> bool {
@@ -266,18 +272,19 @@ fn contains_target(name: &str) -> bool {
 pub(super) fn without_addresses(line: &[u8]) -> Vec<u8> {
     let element = |element: &[u8]| {
         let pairs = element.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        pairs.filter(|pair| !pair.is_empty() && !is_address(pair)).collect::<Vec<_>>().join(&b';')
+        pairs.filter(|pair| !pair.is_empty() && address_in(pair).is_none()).collect::<Vec<_>>().join(&b';')
     };
     line.split(|&byte| byte == b',').map(element).collect::<Vec<_>>().join(&b',')
 }
 
-/// Returns whether a parameter of `Forwarded` is `for` or `by` with a node (RFC 7239 §6).
-fn is_address(pair: &[u8]) -> bool {
-    let (name, value) = pair.split_at(pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len()));
-    let Some(value) = value.strip_prefix(b"=") else { return false };
+/// Returns the node in a parameter of `Forwarded`, if that is `for` or `by` (RFC 7239 §6).
+pub(super) fn address_in(pair: &[u8]) -> Option<&[u8]> {
+    let (name, value) = pair.split_at(pair.iter().position(|&byte| byte == b'=')?);
+    let value = &value[1..];
     let value = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value);
     let is_node = |byte: &u8| byte.is_ascii_alphanumeric() || b".:[]_-".contains(byte);
-    (name.eq_ignore_ascii_case(b"for") || name.eq_ignore_ascii_case(b"by")) && value.iter().all(is_node)
+    let is_address = name.eq_ignore_ascii_case(b"for") || name.eq_ignore_ascii_case(b"by");
+    (is_address && value.iter().all(is_node)).then_some(value)
 }
 
 #[cfg(test)]

@@ -28,14 +28,14 @@ use crate::{key::Key, semantics::headers::header_name};
 /// `role`, `scope`, `secret`, `session`, `signature`, `spiffe`, `sslclient`, `subject`, `tenant`, `token`, `user`, `vpce`,
 /// `workspace`, `xsid`.
 ///
-/// The layer [cannot see](crate::docs::keys#what-the-layer-cannot-see) an identity that exists only in the request's extensions.
-/// In that case, use [`partition_by`](Self::partition_by), or responses leak between users.
+/// A request with an [unknown extension](crate::SingleflightLayer::ignore_extensions) bypasses too, because outer middleware may have
+/// put its user there. Use [`partition_by`](Self::partition_by) to give each user their own responses.
 ///
 /// These headers do not identify a user:
 ///
 /// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, `Postman-Token`, and headers that are [part of the key](super::key::RequestKey::header);
 /// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
-///   If a response depends on them, send `Vary` or add them to the key.
+///   [The key](super::key::RequestKey) has the location, and whether the address is private.
 ///
 /// **A cache hit skips the handler.** Wherever you ignore a credential, the handler must check no permission. Otherwise, authorize in
 /// middleware outside the layer, or [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
@@ -95,8 +95,8 @@ impl Identity {
 
     /// Returns the defaults, like [`new`](Self::new), and declares that the responses are meant for all users and tenants.
     ///
-    /// A clone or an inner layer logs a warning if it lacks the [`partition_by`](Self::partition_by) of its original or outer layer.
-    /// This constructor silences that warning, and changes nothing else.
+    /// Requests may then have any extension, such as a user that outer middleware has verified. The layer also logs no warning that
+    /// it lacks the [`partition_by`](Self::partition_by) of its original or outer layer.
     ///
     /// ```
     /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
@@ -182,7 +182,8 @@ impl Identity {
     /// Return a user that middleware outside the layer has verified. If you return a raw credential that only the handler verifies, a
     /// revoked credential still receives its cached responses until they expire or a write invalidates them.
     ///
-    /// If `partition` returns `None`, the defaults apply, so a request that identifies a user bypasses the layer. A response with
+    /// A request with a partition may have any extension, so the bytes must cover all that the handler reads from those. If `partition`
+    /// returns `None`, the defaults apply: a request that identifies a user, or has an unknown extension, bypasses. A response with
     /// `private` or `Set-Cookie` is never shared. Backends store a hash of the bytes.
     pub fn partition_by<T: AsRef<[u8]>>(
         mut self,
@@ -250,6 +251,11 @@ impl Identity {
             key.part(name).group(values)
         });
         Some([DOMAIN, &Sha256::digest(key.finish().canonical())].concat())
+    }
+
+    /// Returns whether the settings keep a header out of the key: it is ignored, or identifies a user and is dealt with as such.
+    pub(super) fn covers(&self, name: &HeaderName, has_partition: bool) -> bool {
+        self.setting(name).is_some_and(|identifies| identifies || has_partition || self.partition.is_none())
     }
 
     /// Returns whether all headers that identify a user are among `names`.

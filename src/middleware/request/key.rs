@@ -4,12 +4,13 @@ use std::{borrow::Cow, fmt, sync::Arc};
 
 use http::{HeaderName, HeaderValue, Uri, header::FORWARDED, request::Parts};
 use sha2::{Digest as _, Sha256};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     classify::Scan,
-    header_kind::{is_forwarding, may_contain_query, without_addresses},
+    header_kind::{HeaderKind, is_forwarding, may_contain_query, without_addresses},
+    header_sets::{HeaderSet, HeaderSets, SetHash, UniqueValue},
     identity::Identity,
+    keyed_headers::{Keyed, forwarded_addresses},
     pattern::{captures, is_valid},
     query::SelectedQuery,
     route_id::route_id,
@@ -29,13 +30,13 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 
 /// The cache key of a request. Two requests with equal keys get the same response.
 ///
-/// By default it consists of the layer's name and the request's host name, path and query, as the client sent them. To customize
-/// it, pass a closure to [`SingleflightLayer::key`](super::super::SingleflightLayer::key):
+/// By default it consists of the layer's name and the request's host name, path, query and headers, as the client sent them. To
+/// customize it, pass a closure to [`SingleflightLayer::key`](super::super::SingleflightLayer::key):
 ///
 /// ```
 /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
 /// let layer = SingleflightLayer::new(Memory::new(), "search")
-///     .key(|key| key.ignore_query(["utm_*"]).sort_query().header("accept-language"));
+///     .key(|key| key.ignore_query(["utm_*"]).sort_query().ignore_headers(["accept-language"]));
 /// ```
 ///
 /// Headers and [parts](Self::part) create *variants* of the URI's key. Invalidating the URI invalidates all of them.
@@ -46,22 +47,37 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// [`ignore_host`](Self::ignore_host). Around a client, set [`outgoing`](crate::SingleflightLayer::outgoing), so
 /// that the key has the scheme, host and port of the upstream.
 ///
-/// **Proxies.** By default, the key includes the headers that proxies use to forward or rewrite the scheme, host or path:
+/// **Headers.** Every header is in the key, because a handler may read it without sending `Vary`. These are the exceptions:
+///
+/// | headers | in the key |
+/// |---|---|
+/// | `User-Agent` | for a browser, only whether it is mobile; any other agent, including a bot, counts as itself |
+/// | the client's address: `X-Forwarded-For`, `X-Real-IP`, `Forwarded`, `CF-Connecting-IP` and similar | whether each address is private or public |
+/// | `Baggage` | all members but Sentry's |
+/// | transport: `Connection`, `Keep-Alive`, `TE`, `Via`, `CDN-Loop`, `Priority`, `Date`, `Upgrade-Insecure-Requests` and similar | no |
+/// | request and trace ids: `X-Request-Id`, `traceparent`, `X-B3-*`, `CF-Ray` and similar | no |
+/// | timing and retries: `X-Request-Start`, `X-Timer`, `X-Envoy-Attempt-Count`, `grpc-timeout`, `CMCD-*` and similar | no |
+/// | `Referer`, `Sec-Fetch-Site`, `Sec-Fetch-User`, and the client hints `Sec-CH-UA*` | no |
+/// | those that the layer handles: conditions, `Range`, `Cache-Control`, `Pragma`, `Accept-Encoding` | no |
+/// | credentials, and whatever the [`Identity`] ignores | no: the `Identity` decides |
+///
+/// If a handler reads one of these, send `Vary` or add it with [`header`](Self::header). Once a replica has seen 100 values of a header
+/// without a repeat, requests with a new value bypass the layer, and the log names the header. That does not apply to a header that you
+/// add, or with [`trust_vary`](Self::trust_vary).
+///
+/// **Proxies.** Even with [`trust_vary`](Self::trust_vary), the key has the headers that forward or rewrite the scheme, host or path:
 ///
 /// - `X-Forwarded-*`, `X-Original-*` and `X-Envoy-Original-*`, except for the client's address;
 /// - `X-*-Host`, and the same with `Https`, `Path`, `Prefix`, `Proto`, `Scheme`, `Ssl`, `Uri` or `Url` as the last word;
 /// - `Forwarded`, without the addresses in `for` and `by`;
 /// - `CF-Visitor`, `CloudFront-Forwarded-Proto`, `Disguised-Host`, `Fastly-SSL`, `Fly-Forwarded-Port`, `Fly-Forwarded-Ssl`,
 ///   `Front-End-Https`, `WAS-Default-Hostname`, `WL-Proxy-SSL`, `X-HTTP-Host-Override` and `X-Script-Name`;
-/// - the headers with which htmx, Turbo, Inertia and similar libraries request a
-///   [page fragment](crate::docs::keys#page-fragments-and-content-negotiation);
+/// - the headers with which htmx, Turbo, Inertia and similar libraries request a page fragment;
 /// - headers with `_` or `.` in their name, because some servers treat those characters as `-`.
 ///
-/// Remove them with [`ignore_forwarded`](Self::ignore_forwarded). If one of them splits requests for the same URI into different
-/// keys, the log names it. Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as
-/// `X-Envoy-Original-Path`.
+/// Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as `X-Envoy-Original-Path`.
 ///
-/// **Page fragments.** These headers of frontend libraries are in the key by default:
+/// **Page fragments.** These headers of frontend libraries stay in the key with `trust_vary`:
 ///
 /// | library | headers in the key |
 /// |---|---|
@@ -84,10 +100,14 @@ pub struct RequestKey<'a> {
     pattern: Option<(Box<str>, Vec<&'a str>)>,
     /// The pairs that count, if that is not the whole query.
     query: Option<SelectedQuery<'a>>,
-    unforwarded: Vec<&'a HeaderName>,
+    /// The headers of the request that the application has removed.
+    ignored: Vec<&'a HeaderName>,
     /// The headers that the application has added.
     headers: Vec<HeaderName>,
     variant: Option<KeyBuilder>,
+    /// Stands for all other headers, unless the key trusts `Vary`.
+    header_set: Option<SetHash>,
+    has_part: bool,
     bypasses: bool,
     is_outgoing: bool,
     pub(crate) switches: KeySwitches,
@@ -99,6 +119,7 @@ pub(crate) struct KeySwitches {
     pub(crate) sort_query: bool,
     pub(crate) host: bool,
     pub(crate) ignore_host: bool,
+    pub(crate) trust_vary: bool,
 }
 
 impl<'a> RequestKey<'a> {
@@ -133,9 +154,11 @@ impl<'a> RequestKey<'a> {
             host: Some(host),
             pattern: None,
             query: None,
-            unforwarded: Vec::new(),
+            ignored: Vec::new(),
             headers: Vec::new(),
             variant: None,
+            header_set: None,
+            has_part: false,
             bypasses: false,
             is_outgoing: false,
             switches: KeySwitches::default(),
@@ -147,7 +170,7 @@ impl<'a> RequestKey<'a> {
         self.head
     }
 
-    /// Adds a header to the key. A missing header differs from an empty one.
+    /// Adds the whole value of a header to the key, even if it is not there by default. A missing header differs from an empty one.
     ///
     /// A header that is part of the key no longer [identifies a user](Identity), because only requests with the same value share
     /// a response.
@@ -163,10 +186,12 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Adds an arbitrary value to the key, such as one that an outer layer stored in the extensions.
+    /// Adds an arbitrary value to the key.
     ///
-    /// Requests that identify a user still bypass the layer. To key by user, use [`Identity::partition_by`].
+    /// Requests that identify a user still bypass the layer, and so do those with an extension that is not
+    /// [declared](crate::SingleflightLayer::ignore_extensions). To key by user or tenant, use [`Identity::partition_by`].
     pub fn part(mut self, part: impl AsRef<[u8]>) -> Self {
+        self.has_part = true;
         self.add("part", "", [part]);
         self
     }
@@ -229,15 +254,34 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes from the key the named headers that forward the host, scheme or path, or that have `_` or `.` in their name.
+    /// Removes headers from the key by name. A trailing `*` matches any suffix.
     ///
-    /// Use this only for headers that the proxy overwrites on every request, or that the handler does not read.
-    pub fn ignore_forwarded(mut self, names: impl Strings) -> Self {
-        if self.scan.has_forwarding {
-            let headers = &self.head.headers;
-            let present = |name: &str| headers.keys().find(|present| name.eq_ignore_ascii_case(present.as_str()));
-            self.unforwarded.extend(names.into_iter().filter_map(|name| present(name.as_ref())));
+    /// Use this only for headers that no handler reads, or that the response lists in `Vary`. A request that
+    /// [identifies a user](Identity) still bypasses the layer.
+    pub fn ignore_headers(mut self, names: impl Strings) -> Self {
+        for name in names {
+            let (name, is_prefix) = name.as_ref().strip_suffix('*').map_or((name.as_ref(), false), |name| (name, true));
+            let is_named = |present: &&HeaderName| {
+                let compared = if is_prefix { present.as_str().get(..name.len()) } else { Some(present.as_str()) };
+                compared.is_some_and(|compared| compared.eq_ignore_ascii_case(name))
+            };
+            self.ignored.extend(self.head.headers.keys().filter(is_named));
         }
+        self
+    }
+
+    /// Like [`ignore_headers`](Self::ignore_headers), for a header that forwards the host, scheme or path, and that the proxy overwrites
+    /// on every request.
+    pub fn ignore_forwarded(self, names: impl Strings) -> Self {
+        self.ignore_headers(names)
+    }
+
+    /// Removes all headers from the key but those of proxies and page fragments, and those added with [`header`](Self::header).
+    ///
+    /// **Each response must then list in `Vary` every other header that it depends on.**
+    /// [`http_caching`](crate::SingleflightLayer::http_caching) implies this.
+    pub fn trust_vary(mut self) -> Self {
+        self.switches.trust_vary = true;
         self
     }
 
@@ -251,17 +295,63 @@ impl<'a> RequestKey<'a> {
     /// Returns the key for the layer `layer`, or `None` if the request has none.
     pub(crate) fn finish(mut self, layer: &str) -> Option<Key> {
         self.add_spelling();
-        self.add_forwarded();
+        if self.header_set.is_none() {
+            self.add_forwarded();
+        }
         self.add_rewritten()?;
         if self.bypasses {
             return None;
         }
         let pattern = self.pattern.as_ref().map(|(pattern, _)| &**pattern);
         let primary = self.primary(layer).with_route(route_id(self.head, self.is_outgoing, pattern));
-        Some(match self.variant {
-            Some(variant) => primary.variant(bounded(variant.finish().canonical())),
-            None => primary,
+        // A request without any header has a variant too: the response under the key of its URI may have depended on one.
+        Some(match (self.variant, self.header_set) {
+            (Some(variant), Some(hash)) => primary.variant(bounded(variant.part(hash).finish().canonical())),
+            (Some(variant), None) => primary.variant(bounded(variant.finish().canonical())),
+            (None, Some(hash)) => primary.variant(hash),
+            (None, None) => primary,
         })
+    }
+
+    /// Returns the headers that are in the key by default.
+    fn default_headers(&self, identity: &Identity) -> HeaderSet {
+        let mut set = HeaderSet::new();
+        let trusts_vary = self.switches.trust_vary;
+        for (name, line) in &self.head.headers {
+            let listed = Keyed::of_listed(name);
+            if listed == Some(Keyed::Nothing) || self.ignored.contains(&name) || self.headers.contains(name) {
+                continue;
+            }
+
+            let line = line.as_bytes();
+            let keyed = match listed.ok_or_else(|| HeaderKind::of(name)) {
+                Err(HeaderKind::Forwarding) => {
+                    set.add(name, |value| {
+                        value.extend_from_slice(&self.forwarded_value(name, line));
+                        if *name == FORWARDED && !trusts_vary {
+                            value.extend(forwarded_addresses(line));
+                        }
+                    });
+                    continue;
+                }
+                Err(HeaderKind::Identity | HeaderKind::Override) => continue,
+                Err(HeaderKind::Other) => Keyed::of_unlisted(name),
+                Ok(keyed) => keyed,
+            };
+            if keyed != Keyed::Nothing && !trusts_vary && !identity.covers(name, self.scan.has_partition) {
+                set.add(name, |value| keyed.write(line, value));
+            }
+        }
+        set
+    }
+
+    /// Adds the headers that are in the key by default, unless it trusts `Vary` or bypasses.
+    fn add_default_headers(&mut self, identity: &Identity, seen: &HeaderSets) -> Result<(), BypassReason> {
+        if !self.switches.trust_vary && !self.bypasses {
+            let hash = seen.hash(&self.default_headers(identity));
+            self.header_set = Some(hash.map_err(|UniqueValue| BypassReason::UniqueHeader)?);
+        }
+        Ok(())
     }
 
     /// Returns the key of the URI for the layer `layer`. The keys of all requests for the URI are variants of it.
@@ -314,7 +404,7 @@ impl<'a> RequestKey<'a> {
         }
         for name in self.forwarded_names() {
             let lines = self.head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
-            if *name != FORWARDED && (self.query.is_none() || !may_contain_query(name)) {
+            if *name != FORWARDED && (self.query.is_none() || !may_contain_query(name.as_str())) {
                 self.add("header", name.as_str(), lines);
                 continue;
             }
@@ -326,7 +416,7 @@ impl<'a> RequestKey<'a> {
     }
 
     fn forwarded_names(&self) -> Vec<&'a HeaderName> {
-        let names = self.head.headers.keys().filter(|name| is_forwarding(name) && !self.unforwarded.contains(name));
+        let names = self.head.headers.keys().filter(|name| is_forwarding(name) && !self.ignored.contains(name));
         let mut names: Vec<_> = names.collect();
         names.sort_unstable_by_key(|name| name.as_str());
         names
@@ -339,7 +429,7 @@ impl<'a> RequestKey<'a> {
         }
         let (Some(pairs), Some(sent)) = (&self.query, self.uri.query()) else { return line.into() };
         match line.strip_suffix(sent.as_bytes()).and_then(|rest| rest.strip_suffix(b"?")) {
-            Some(path) if may_contain_query(name) && !path.contains(&b'?') => match pairs.text().as_str() {
+            Some(path) if may_contain_query(name.as_str()) && !path.contains(&b'?') => match pairs.text().as_str() {
                 "" => path.into(),
                 pairs => [path, b"?", pairs.as_bytes()].concat().into(),
             },
@@ -391,21 +481,23 @@ type Refine = dyn Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync;
 pub(crate) struct CallKey<'a> {
     pub(super) host: Cow<'a, str>,
     pub(super) variant: Option<Key>,
+    pub(super) header_set: Option<SetHash>,
+    pub(super) has_part: bool,
 }
 
 /// The parts of a request that are in its key.
-pub(crate) struct KeyInputs<'a> {
+pub(crate) struct KeyInputs {
     pub(crate) uri: Key,
     /// Without the ignored parameters.
     pub(crate) query: String,
-    /// The forwarding headers that are in the key by default, each with a hash of its value.
-    pub(crate) forwarded: Vec<(&'a HeaderName, u64)>,
+    /// The headers that are in the key by default, each with a hash of the part that counts.
+    pub(crate) by_default: Vec<(String, u64)>,
     /// The headers that the application has added.
     pub(crate) added: Vec<HeaderName>,
 }
 
 /// Makes the keys of a layer.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Keys {
     pub(crate) layer: Arc<str>,
     pub(crate) refine: Option<Arc<Refine>>,
@@ -413,6 +505,9 @@ pub(crate) struct Keys {
     pub(crate) shares_streams: bool,
     /// The layer wraps a client.
     pub(crate) is_outgoing: bool,
+    /// As if each key had [`RequestKey::trust_vary`].
+    pub(crate) trusts_vary: bool,
+    pub(crate) seen: Arc<HeaderSets>,
 }
 
 impl Keys {
@@ -437,11 +532,12 @@ impl Keys {
 
     /// Returns the key of a request before it is finished, or `None` if its host is ambiguous.
     fn start<'a>(&self, head: &'a Parts, scan: Scan<'a>) -> Option<RequestKey<'a>> {
-        let key = if self.is_outgoing { RequestKey::outgoing(head, scan) } else { RequestKey::new(head, scan) }?;
-        Some(match &self.refine {
-            Some(refine) => refine(key),
-            None => key,
-        })
+        let mut key = if self.is_outgoing { RequestKey::outgoing(head, scan) } else { RequestKey::new(head, scan) }?;
+        if let Some(refine) = &self.refine {
+            key = refine(key);
+        }
+        key.switches.trust_vary |= self.trusts_vary;
+        Some(key)
     }
 
     /// Returns the key of a request, or the reason why it bypasses.
@@ -453,10 +549,11 @@ impl Keys {
         if scan.has_identity && self.refine.is_none() {
             return Err(BypassReason::Identity);
         }
-        let key = self.start(head, scan).ok_or(BypassReason::NoKey)?;
+        let mut key = self.start(head, scan).ok_or(BypassReason::NoKey)?;
         if scan.has_identity && !identity.is_known_from(&key.headers, &head.headers) {
             return Err(BypassReason::Identity);
         }
+        key.add_default_headers(identity, &self.seen)?;
         let mut key = key.finish(&self.layer).ok_or(BypassReason::NoKey)?;
 
         // Handlers choose a stream, a fragment or a document by `Accept`, and resume a stream after `Last-Event-ID`, without a `Vary`.
@@ -480,17 +577,13 @@ impl Keys {
     }
 
     /// Returns what the key of a request consists of.
-    pub(crate) fn inputs<'a>(&self, head: &'a Parts) -> Option<KeyInputs<'a>> {
-        let key = self.start(head, Scan::of(&head.headers))?;
-        let hash = |name: &HeaderName| {
-            let lines = head.headers.get_all(name).iter().map(|line| key.forwarded_value(name, line.as_bytes()));
-            lines.fold(0, |hash, line| xxh3_64_with_seed(&line, hash))
-        };
-        let names = key.forwarded_names().into_iter().filter(|name| !key.headers.contains(name));
+    pub(crate) fn inputs(&self, head: &Parts, identity: &Identity) -> Option<KeyInputs> {
+        let key = self.start(head, Scan::of(&head.headers).with_partition(identity.partition(head).is_some()))?;
+        let headers = key.default_headers(identity);
         Some(KeyInputs {
             uri: key.primary(&self.layer),
             query: key.query.as_ref().map_or_else(|| key.uri.query().unwrap_or_default().into(), SelectedQuery::text),
-            forwarded: names.map(|name| (name, hash(name))).collect(),
+            by_default: headers.values().map(|(name, hash)| (name.to_owned(), hash)).collect(),
             added: key.headers,
         })
     }
@@ -501,14 +594,20 @@ impl Keys {
         key.map(|key| key.headers).unwrap_or_default()
     }
 
-    /// Returns what the application has made of the key of a gRPC call, or `None` if the call has no key.
-    pub(crate) fn of_call<'a>(&self, head: &'a Parts) -> Option<CallKey<'a>> {
-        if self.refine.is_none() && !self.is_outgoing {
-            return Some(CallKey { host: host(head, original(head))?, variant: None });
-        }
-        let key = self.start(head, Scan::of(&head.headers)).filter(|key| !key.bypasses)?;
-        let variant = key.variant.map(KeyBuilder::finish);
-        Some(CallKey { host: key.host.unwrap_or_default(), variant })
+    /// Returns the key of a gRPC call apart from its method and message, or the reason why it bypasses. The caller adds the `metadata`.
+    pub(crate) fn of_call<'a>(
+        &self,
+        head: &'a Parts,
+        (identity, has_partition): (&Identity, bool),
+        metadata: &[HeaderName],
+    ) -> Result<CallKey<'a>, BypassReason> {
+        let scan = Scan::of(&head.headers).with_partition(has_partition);
+        let mut key = self.start(head, scan).filter(|key| !key.bypasses).ok_or(BypassReason::NoKey)?;
+        key.headers.extend_from_slice(metadata);
+        key.add_default_headers(identity, &self.seen)?;
+
+        let RequestKey { host, variant, header_set, has_part, .. } = key;
+        Ok(CallKey { host: host.unwrap_or_default(), variant: variant.map(KeyBuilder::finish), header_set, has_part })
     }
 
     /// Returns whether the host of a URI is part of its key, or whether it has no key.

@@ -7,8 +7,10 @@ pub(super) mod effect;
 pub(super) mod grpc_key;
 pub(super) mod grpc_message;
 pub(super) mod header_kind;
+pub(super) mod header_sets;
 pub(super) mod identity;
 pub(super) mod key;
+mod keyed_headers;
 pub(super) mod methods;
 pub(super) mod nesting;
 pub(super) mod paths;
@@ -16,6 +18,7 @@ pub(super) mod pattern;
 #[expect(clippy::disallowed_methods, reason = "what a layer knows about other audiences expires")]
 pub(super) mod places;
 pub(super) mod position;
+pub(super) mod probe;
 pub(super) mod query;
 mod route_id;
 pub(super) mod route_name;

@@ -92,12 +92,13 @@ fn origin(uri: &Uri, authority: &str) -> String {
 
 /// Returns whether only machines that are close to a server address it in this way.
 fn is_internal(host: &str) -> bool {
-    match host.trim_matches(['[', ']']).parse().map(|address: IpAddr| address.to_canonical()) {
-        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_private() || address.is_link_local(),
-        Ok(IpAddr::V6(address)) => {
-            address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local()
-        }
-        Err(_) => host == "localhost",
+    host.trim_matches(['[', ']']).parse().map_or(host == "localhost", is_private)
+}
+
+pub(super) fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => address.is_loopback() || address.is_private() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local(),
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     engine::Jitter,
+    middleware::extensions::KnownExtensions,
     semantics::{
         cache_control::{RequestDirectives, ResponseDirectives},
         freshness::{
@@ -60,6 +61,7 @@ pub(crate) struct CacheConfig {
     pub(crate) http: Option<HttpCaching>,
     pub(crate) share: Option<Arc<Decide>>,
     pub(crate) body_checks: BodyChecks,
+    pub(crate) extensions: KnownExtensions,
 }
 
 /// The maximum TTL of a gRPC error such as `NOT_FOUND`, which may change at any moment.
@@ -102,8 +104,11 @@ impl CacheConfig {
         }
     }
 
-    /// Returns the decision of the application.
+    /// Returns the decision of the application. A copy has no extensions, and outer middleware may need them to finish the response.
     pub(crate) fn share(&self, head: &Parts) -> Share {
+        if self.extensions.has_unknown(&head.extensions) {
+            return Share::Never;
+        }
         self.share.as_ref().map_or(Share::Default, |share| share(head))
     }
 }
@@ -199,6 +204,7 @@ pub(crate) fn refusal(config: &CacheConfig, head: &Parts) -> (&'static str, Opti
     match for_one_client(head.status, &head.headers, &directives) {
         Some(reason) => (reason.label(), reason.header(&head.headers).map(ToString::to_string)),
         None if StatusClass::of(head.status) != StatusClass::Cacheable => ("status", None),
+        None if config.extensions.has_unknown(&head.extensions) => ("extension", None),
         None => ("settings", None),
     }
 }

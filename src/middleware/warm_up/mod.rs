@@ -24,7 +24,9 @@ use crate::semantics::headers::header_name;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() {
-/// let layer = SingleflightLayer::new(Memory::new(), "shop").ttl(Duration::from_secs(60));
+/// let layer = SingleflightLayer::new(Memory::new(), "shop")
+///     .ttl(Duration::from_secs(60))
+///     .key(|key| key.trust_vary()); // otherwise only requests with the headers of the warm-up would get its pages
 /// let app = Router::new().route("/products", get(async || "all products")).layer(layer);
 ///
 /// let failures = WarmUp::new(&app)
@@ -75,8 +77,9 @@ impl<S: Clone> WarmUp<S> {
 
     /// Adds a header to all requests.
     ///
-    /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So add the
-    /// headers that your proxy uses to forward the scheme or host, and those that responses vary on, such as `Accept-Language`.
+    /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So give
+    /// the layer [`trust_vary`](super::RequestKey::trust_vary). Then add the headers that your proxy uses to forward the scheme or
+    /// host, and those that responses vary on, such as `Accept-Language`.
     ///
     /// # Panics
     ///

@@ -64,12 +64,12 @@ impl Replica {
             Layer::SharingStreams => app.layer(self.layer("streams").share_streams(true)),
             Layer::Limited(name) => app.layer(self.retain(self.layer("limited layer").max_executions(limit(name)))),
             Layer::FromFile(file) => {
-                let layer = SingleflightLayer::new(self.redis.clone(), "file").limits(limits());
+                let layer = self.new_layer("file").limits(limits());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
             Layer::GrpcWith(file) => app.layer(self.grpc_layer().settings(&serde_json::from_str(&file)?)),
             Layer::GrpcFromFile(file) => {
-                let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc file").limits(limits());
+                let layer = self.new_grpc_layer("grpc file").limits(limits());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
             Layer::Rules => {
@@ -77,7 +77,7 @@ impl Replica {
                 Router::new().nest("/nested", app.clone()).fallback_service(app)
             }
             Layer::GrpcRules => app.layer(
-                GrpcSingleflightLayer::new(self.redis.clone(), "grpc rules")
+                self.new_grpc_layer("grpc rules")
                     .methods(["/shop.Prices/Get*", "/shop.Cart/*"])
                     .rule("/shop.Prices/Set*", ["/shop.Prices/Get*", "/shop.Cart/Total"])
                     .ttl(DAY)
@@ -112,7 +112,7 @@ impl Replica {
             }
             Layer::Outgoing => app.layer(self.layer("outgoing").outgoing()),
             Layer::GrpcOutgoing => app.layer(
-                GrpcSingleflightLayer::new(self.redis.clone(), "grpc outgoing")
+                self.new_grpc_layer("grpc outgoing")
                     .methods(["/shop.Catalog/Find"])
                     .message_key("/shop.Catalog/Find", |_, message| Some(message.to_ascii_uppercase()))
                     .outgoing()
@@ -125,11 +125,11 @@ impl Replica {
     }
 
     pub fn layer(&self, name: &str) -> SingleflightLayer {
-        SingleflightLayer::new(self.redis.clone(), name).ttl(DAY).limits(limits())
+        self.new_layer(name).ttl(DAY).limits(limits())
     }
 
     fn grpc_layer(&self) -> GrpcSingleflightLayer {
-        let layer = GrpcSingleflightLayer::new(self.redis.clone(), "grpc");
+        let layer = self.new_grpc_layer("grpc");
         layer.methods(["/shop.Catalog/Find"]).metadata(["x-theme"]).ttl(DAY).limits(limits())
     }
 

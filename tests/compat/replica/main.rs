@@ -1,12 +1,13 @@
 //! A replica with layers, a group and a lock on Redis, which executes the [`Command`]s that it receives as `POST /`.
 //!
-//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache]`. It must build with the release and with the checkout.
+//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--default-key]`. It must build with the release and with the checkout.
 
 #[path = "../commands.rs"]
 mod commands;
 mod groups;
 mod layers;
 mod streams;
+mod upgrade;
 
 use std::{
     any::Any,
@@ -61,6 +62,8 @@ const PERMITS: usize = 2;
 
 struct Replica {
     redis: Redis,
+    /// Otherwise the checkout has the key of the release, so that both share their pages.
+    has_default_key: bool,
     work: Arc<Work>,
     metrics: PrometheusHandle,
     retained: sync::Mutex<Vec<Box<dyn Any + Send>>>,
@@ -84,19 +87,21 @@ struct Work {
 async fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [_, address, url, flags @ ..] = &arguments[..] else {
-        return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache]".into());
+        return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--default-key]".into());
     };
+    let has_flag = |name| flags.iter().any(|flag| flag == name);
     let metrics = PrometheusBuilder::new().install_recorder()?;
     let redis = Redis::builder("shop")
         .connect_timeout(PATIENCE)
         .budget(PATIENCE)
         .command_timeout(PATIENCE)
         .transfer_timeout(PATIENCE)
-        .near_cache(if flags == ["--near-cache"] { 16 << 20 } else { 0 })
+        .near_cache(if has_flag("--near-cache") { 16 << 20 } else { 0 })
         .connect(url)
         .await?;
     let replica = Arc::new(Replica {
         redis,
+        has_default_key: has_flag("--default-key"),
         work: Arc::default(),
         metrics,
         retained: sync::Mutex::default(),

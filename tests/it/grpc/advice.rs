@@ -101,6 +101,7 @@ async fn clone_that_shares_an_inherited_method_is_named() {
     let log = Log::install();
     let base = || GrpcSingleflightLayer::new(Memory::new(), "shop").methods([CART]);
     let per_user = || ignoring().partition_by(|call| call.headers.get("authorization").cloned());
+    let adds_get = serde_json::from_value(serde_json::json!({ "methods": [GET] })).unwrap();
 
     for (outer, identity, is_named) in [
         (base(), ignoring(), true),
@@ -109,7 +110,7 @@ async fn clone_that_shares_an_inherited_method_is_named() {
         (base().identity(ignoring()), ignoring(), false),
         (base().identity(ignoring()), Identity::new(), false),
     ] {
-        let inner = outer.clone().methods([GET]).identity(identity);
+        let inner = outer.clone().settings(&adds_get).identity(identity);
         let app = BoxCloneSyncService::new(Router::new().fallback(async || ok("")).layer(inner).layer(outer));
         for (method, is_named) in [(GET, false), (CART, is_named), (CART, false)] {
             received(send(&app, as_user(method, 1)).await).await;

@@ -3,6 +3,7 @@
 mod advice;
 mod calls;
 mod deadlines;
+mod differences;
 mod failures;
 mod message_keys;
 mod misspelt;

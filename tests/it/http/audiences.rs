@@ -19,7 +19,7 @@ use crate::{
     grpc::support as grpc,
     http::support::{
         BodyEnd, Calls, get, get_with, is_hit, is_stale, join_all, millis, outcome, request, secs, send, send_all,
-        slow_body, spawn, text, texts,
+        slow_body, spawn, text, texts, trusting_vary,
     },
 };
 
@@ -371,13 +371,13 @@ async fn audience_seldom_waits_for_another() {
 async fn moved_request_tries_two_more_keys() {
     const NAMES: [&str; 6] = ["x-a", "x-b", "x-c", "x-d", "x-e", "x-f"];
     let memory = Memory::new();
-    let other = site(layer(&memory), "/reports/7", page(&Calls::default(), "report"));
+    let other = site(trusting_vary(layer(&memory)), "/reports/7", page(&Calls::default(), "report"));
     let varying = on_get(async |headers: HeaderMap| {
         sleep(WORK).await;
         let own = NAMES.iter().position(|name| headers.contains_key(*name)).unwrap();
         ([("vary", NAMES[..=own].join(", "))], NAMES[own])
     });
-    let app = site(layer(&memory), ROUTE, varying);
+    let app = site(trusting_vary(layer(&memory)), ROUTE, varying);
 
     spawn(&other, get(URI));
     sleep(millis(1)).await;

@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 use tower_singleflight::Outcome;
 
 use crate::http::support::{
-    Calls, caching_fleet, count_led, get, get_with, is_hit, is_joined, outcome, secs, send, send_all, spawn, text,
+    Calls, caching_fleet, count_led, fleet, get, get_with, is_hit, is_joined, outcome, secs, send, send_all, spawn,
+    text, trusting_vary,
 };
 
 const URI: &str = "http://a.test/report";
@@ -119,7 +120,7 @@ async fn bad_request_does_not_affect_valid_requests() {
     for replicas in [[0, 0], [0, 1]] {
         for (in_flight, huge_first) in [(true, true), (true, false), (false, true), (false, false)] {
             let calls = Calls::default();
-            let apps = caching_fleet(&calls, respond);
+            let apps = fleet(|layer| trusting_vary(layer).ttl(secs(60)), &calls, respond);
             let mut requests = [get_with(URI, "x-huge", "..."), get(URI)];
             if !huge_first {
                 requests.reverse();
@@ -151,7 +152,8 @@ async fn thousand_variants_are_cached_and_separate() {
     for replicas in [1, 2] {
         for in_flight in [true, false] {
             let calls = Calls::default();
-            let apps = caching_fleet(&calls, |request, _| ([("vary", "x-any")], echo(request)));
+            let respond = |request: &Request, _| ([("vary", "x-any")], echo(request));
+            let apps = fleet(|layer| trusting_vary(layer).ttl(secs(60)), &calls, respond);
             let requests = || (0..VALUES).map(|value| get_with(URI, "x-any", &value.to_string()));
             let expected: Vec<_> = requests().map(|request| echo(&request)).collect();
             let mut burst = requests().enumerate().map(|(at, request)| (apps[at % replicas].clone(), request));

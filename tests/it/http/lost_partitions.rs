@@ -5,7 +5,7 @@ use support::log::Log;
 use tower::{Layer, ServiceExt};
 use tower_singleflight::{BodyKey, GrpcSingleflightLayer, Identity, Mode, SingleflightLayer, backend::Memory};
 
-use super::support::{get_with, is_hit, layer, request, secs, send, text};
+use super::support::{get_with, is_hit, layer, request, secs, send, text, trusting_vary};
 use crate::grpc::support as grpc;
 
 const CLONE: &[&str] = &["WARN", "\"test\"", "`partition_by`", "lost_partitions.rs:", "`Identity::unpartitioned()`"];
@@ -25,7 +25,7 @@ fn routes() -> Router {
 
 /// The first layer is the innermost.
 fn app(layers: impl IntoIterator<Item = SingleflightLayer>) -> Router {
-    layers.into_iter().fold(routes(), |app, layer| app.layer(layer.ttl(secs(60))))
+    layers.into_iter().fold(routes(), |app, layer| app.layer(trusting_vary(layer).ttl(secs(60))))
 }
 
 async fn shops_share(app: &Router, uri: &str) -> bool {

@@ -1,16 +1,15 @@
-//! One URI with several representations, whose handler sends no `Vary` for them.
+//! One URI with several representations, whose handler sends no `Vary` for them although the layer trusts it.
 
-use axum::Router;
-use http::StatusCode;
 use support::log::Log;
-use tower_singleflight::{BodyKey, SingleflightLayer};
+use tower_singleflight::SingleflightLayer;
 
-use super::support::{
-    Calls, caching_fleet, call_number, fleet, get, get_with, is_hit, layer, request, secs, send, send_all, text,
-};
+use super::support::{Calls, call_number, fleet, get, get_with, request, secs, send, text, trusting_vary};
 
-const JSON: &str = "application/json";
 const BROWSER: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
+
+fn cached(layer: SingleflightLayer) -> SingleflightLayer {
+    trusting_vary(layer).ttl(secs(60))
+}
 
 /// Fails if a fragment answers a navigation or another fragment, is not cached, or makes the log advise against its header.
 #[tokio::test(start_paused = true)]
@@ -23,7 +22,7 @@ async fn fragments_have_their_own_keys() {
         next-router-segment-prefetch next-hmr-refresh next-url x-nextjs-data x-middleware-prefetch hx-request \
         hx-request-type turbo-frame x-pjax-container datastar-request fx-request x-barba";
     for name in names.split(' ') {
-        let [one, other] = caching_fleet(&Calls::default(), call_number);
+        let [one, other] = fleet(cached, &Calls::default(), call_number);
         assert_eq!(text(send(&one, get_with("/", name, "a")).await).await, "call 1");
         assert_eq!(text(send(&one, get_with("/", name, "b")).await).await, "call 2", "{name}");
         assert_eq!(text(send(&other, get("/")).await).await, "call 3", "{name}");
@@ -41,7 +40,7 @@ async fn fragment_types_have_their_own_keys() {
         &[("accept", "text/vnd.turbo-stream.html"), ("accept", "text/html")],
         &[("accept", "text/x-component")],
     ] {
-        let [one, other] = caching_fleet(&Calls::default(), call_number);
+        let [one, other] = fleet(cached, &Calls::default(), call_number);
         let fragment = async |app| text(send(app, request("GET", "/", accept, "")).await).await;
         assert_eq!(fragment(&one).await, "call 1");
         assert_eq!(text(send(&other, get_with("/", "accept", BROWSER)).await).await, "call 2", "{accept:?}");
@@ -50,81 +49,5 @@ async fn fragment_types_have_their_own_keys() {
 
         send(&one, request("PUT", "/", &[], "")).await;
         assert_eq!(fragment(&other).await, "call 4");
-    }
-}
-
-/// Fails if a correct JSON API or Inertia page causes a warning, or if another frontend's request escapes the check.
-#[tokio::test(start_paused = true)]
-async fn json_for_a_browser_or_inertia_leaves_the_log_quiet() {
-    let log = Log::install();
-    let html = ("accept", "text/html, application/xhtml+xml");
-    let script = ("x-requested-with", "XMLHttpRequest");
-    for (headers, warnings) in [
-        (&[("accept", BROWSER)][..], 0),
-        (&[html, script, ("x-inertia", "true")], 0),
-        (&[html, script, ("hx-request", "true")], 1),
-    ] {
-        let [app, _] = caching_fleet(&Calls::default(), |_, _| ([("content-type", JSON)], "{}"));
-        for _ in 0..2 {
-            send_all([(); 2].map(|()| (app.clone(), request("GET", "/", headers, "")))).await;
-        }
-        assert_eq!(log.take().len(), warnings, "{headers:?}");
-    }
-}
-
-fn html(configure: fn(SingleflightLayer) -> SingleflightLayer, status: StatusCode, vary: &'static str) -> [Router; 2] {
-    let headers = [("content-type", "text/html; charset=utf-8"), ("vary", vary)];
-    fleet(|layer| configure(layer.ttl(secs(60))), &Calls::default(), move |_, _| (status, headers, "page"))
-}
-
-#[tokio::test(start_paused = true)]
-async fn excluded_content_type_is_named_once() {
-    let log = Log::install();
-    let warning = ["WARN", "`Vary: Accept` may be missing", "text/html"];
-    for (replica, method) in [(0, "GET"), (1, "GET"), (1, "HEAD")] {
-        let apps = html(|layer| layer, StatusCode::OK, "origin");
-        text(send(&apps[0], get("/")).await).await;
-        for expected in [&[&warning[..]][..], &[]] {
-            assert!(is_hit(&send(&apps[replica], request(method, "/", &[("accept", JSON)], "")).await));
-            log.assert(expected);
-        }
-    }
-
-    let [uncached, _] = html(|layer| layer.ttl(secs(0)), StatusCode::OK, "origin");
-    send_all([(uncached.clone(), get("/")), (uncached, get_with("/", "accept", JSON))]).await;
-    log.assert(&[&warning]);
-
-    let search = Router::new().fallback(async || axum::response::Html("page"));
-    let search = search.layer(layer().ttl(secs(60)).body_key(BodyKey::digest()));
-    for accept in ["text/html", JSON] {
-        text(send(&search, request("POST", "/", &[("accept", accept)], "tea")).await).await;
-    }
-    log.assert(&[&warning]);
-}
-
-/// Fails if the log advises what is already set, or warns of an acceptable type or of an error page.
-#[tokio::test(start_paused = true)]
-async fn content_type_is_named_only_if_vary_would_help() {
-    let log = Log::install();
-    let plain = || html(|layer| layer, StatusCode::OK, "origin");
-    for ([app, _], accept, warnings) in [
-        (html(|layer| layer, StatusCode::OK, "origin, Accept"), JSON, 0),
-        (html(|layer| layer.key(|key| key.header("accept")), StatusCode::OK, "origin"), JSON, 0),
-        (html(|layer| layer, StatusCode::NOT_FOUND, "origin"), JSON, 0),
-        (plain(), "*/*", 0),
-        (plain(), "", 0),
-        (plain(), "json", 0),
-        (plain(), "image/png, */*;q=0.8", 0),
-        (plain(), "image/png, TEXT/*", 0),
-        (plain(), "*/*;q=0, Text/HTML ; q=0.001", 0),
-        (plain(), "text/html;level=1;q=0, */*", 0),
-        (plain(), "text/html; Q=0.0, */*", 1),
-        (plain(), "*/*, text/*;q=0", 1),
-        (plain(), "text/htmlx, image/*", 1),
-    ] {
-        for _ in 0..2 {
-            send_all([(); 2].map(|()| (app.clone(), get_with("/", "accept", accept)))).await;
-        }
-        assert_eq!(log.take().len(), warnings, "{accept}");
     }
 }

@@ -209,7 +209,7 @@ async fn failed_early_refresh_does_not_prolong_the_lifetime() {
 
     sleep(millis(8600)).await;
     assert_eq!([status().await, status().await, status().await], [StatusCode::OK; 3]);
-    sleep(millis(1300)).await;
+    sleep(millis(300)).await;
     assert_eq!((calls.count(), status().await), (2, StatusCode::OK));
     sleep(millis(200)).await;
     assert_eq!(status().await, StatusCode::INTERNAL_SERVER_ERROR);

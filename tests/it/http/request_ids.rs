@@ -11,7 +11,7 @@ use crate::{
     fleet::Fleet,
     http::{
         origin::{header, outcome, respond},
-        support::{self, Calls, URI, app, get, is_hit, secs, send},
+        support::{self, Calls, URI, app, get, is_hit, secs, send, trusting_vary},
     },
 };
 
@@ -55,7 +55,7 @@ async fn request_ids_and_rate_limits_reach_only_the_leader() {
 async fn request_ids_in_a_stored_record_are_dropped() {
     let key = Key::builder("http request 4").part("test").part("a.test").part("/report").finish();
     let memory = Memory::new();
-    let layer = SingleflightLayer::new(memory.clone(), "test").ttl(secs(60));
+    let layer = trusting_vary(SingleflightLayer::new(memory.clone(), "test")).ttl(secs(60));
     let app = app(&layer, &Calls::default(), |_, _| [("placeholder", "7"), ("x-total-count", "7")]);
     send(&app, get(URI)).await;
 

@@ -13,7 +13,7 @@ use tower_singleflight::{Limits, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{
     BodyEnd, Calls, URI, app, body_error, fleet, get, get_with, header, is_hit, join_all, layer, millis, next_chunk,
-    outcome, secs, send, send_all, slow_body, spawn, text, texts,
+    outcome, secs, send, send_all, slow_body, spawn, text, texts, trusting_vary,
 };
 
 fn streaming(layer: SingleflightLayer) -> SingleflightLayer {
@@ -135,7 +135,7 @@ async fn second_client_of_an_endless_response_receives_it_within_a_second() {
 #[tokio::test(start_paused = true)]
 async fn request_does_not_follow_another_variant() {
     let calls = Calls::default();
-    let app = app(&streaming(layer()), &calls, |request, _| {
+    let app = app(&streaming(trusting_vary(layer())), &calls, |request, _| {
         let chunks = if request.headers()["accept-language"] == "de" { ["d", "e"] } else { ["d", "a"] };
         ([("vary", "accept-language")], slow_body(&chunks, BodyEnd::Complete))
     });

@@ -33,6 +33,12 @@ pub(crate) fn layer() -> SingleflightLayer {
     SingleflightLayer::new(Memory::new(), "test")
 }
 
+/// Leaves the headers of a test out of the key, so that its requests meet in one flight although a handler can tell them apart.
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
+pub(crate) fn trusting_vary(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.key(|key| key.trust_vary())
+}
+
 /// Returns a router whose handler takes a second. `respond` receives the request and the number of the call.
 pub(crate) fn app<R: IntoResponse>(
     layer: &SingleflightLayer,

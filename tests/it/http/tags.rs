@@ -235,7 +235,7 @@ async fn early_refresh_does_not_return_a_purged_response() {
     let [here, there] = &fleet.apps;
     sleep(secs(57)).await;
     while fleet.calls.count() == 1 {
-        assert!(is_hit(&send(here, get(URI)).await));
+        spawn(here, get(URI));
         sleep(millis(10)).await;
     }
     fleet.layers[1].handle().purge_tag("a").await.unwrap();

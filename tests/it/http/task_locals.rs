@@ -17,7 +17,9 @@ use http_body_util::BodyExt;
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{Group, RecentWrite, SingleflightLayer, backend::Memory, codec::Postcard};
 
-use crate::http::support::{Calls, URI, app, call_number, get, get_with, layer, millis, secs, send, spawn, text};
+use crate::http::support::{
+    Calls, URI, app, call_number, get, get_with, layer, millis, secs, send, spawn, text, trusting_vary,
+};
 
 tokio::task_local! {
     static ID: String;
@@ -25,7 +27,7 @@ tokio::task_local! {
 
 /// Returns a service that responds with the header `id` of the request that it works for.
 fn with_id(layer: &SingleflightLayer, calls: &Calls) -> Router {
-    app(layer, calls, |_, _| ID.get()).layer(from_fn(|request: Request, next: Next| {
+    app(&trusting_vary(layer.clone()), calls, |_, _| ID.get()).layer(from_fn(|request: Request, next: Next| {
         ID.scope(request.headers()["id"].to_str().unwrap().to_owned(), next.run(request))
     }))
 }

@@ -319,10 +319,9 @@ async fn gateway_refreshes_a_response_early_through_its_service() {
         send(&gateway, get(URI)).await;
         for round in 1..6 {
             sleep(millis(3700)).await;
-            for _ in 0..2 {
-                assert_eq!(text(send(&gateway, get(URI)).await).await, format!("call {round}"), "{is_crowded}");
+            for call in [round, round + 1] {
+                assert_eq!(text(send(&gateway, get(URI)).await).await, format!("call {call}"), "{is_crowded}");
             }
-            sleep(secs(1)).await;
             assert_eq!(calls.count(), round + 1, "{is_crowded}");
         }
     }
@@ -390,7 +389,7 @@ async fn page_request_that_claims_to_be_a_grpc_call_is_handled_as_others() {
     let app = router.layer(grpc_support::layer(&memory)).layer(http);
     for round in 1..4 {
         assert_eq!(outcome(&send(&app, get_with(URI, "content-type", "application/grpc")).await), Outcome::Led);
-        assert!(is_hit(&send(&app, get(URI)).await));
+        assert!(is_hit(&send(&app, get_with(URI, "content-type", "application/grpc")).await));
         assert_eq!(calls.count(), round);
         let put = Request::put(URI).header("content-type", "application/grpc").body(Body::empty()).unwrap();
         send(&app, put).await;

@@ -3,6 +3,7 @@
 use axum::{Router, extract::Request, response::Response};
 use bytes::Bytes;
 use http::StatusCode;
+use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 use tower_singleflight::{
     BypassReason, Key, Outcome, SingleflightLayer,
@@ -140,6 +141,7 @@ async fn invalid_cached_value_is_a_miss() {
     // A change of the key's layout needs a new version in the first part.
     let path = URI.strip_prefix("http://a.test").unwrap();
     let key = Key::builder("http request 4").part("test").part("a.test").part(path).finish();
+    let key = key.variant(Sha256::digest("headers\n"));
     let memory = Memory::new();
     let app = app(&SingleflightLayer::new(memory.clone(), "test").ttl(secs(60)), &Calls::default(), |_, _| "fine");
     assert_eq!(outcome(&send(&app, get(URI)).await), Outcome::Led);

@@ -9,6 +9,7 @@ use tower_singleflight::{BypassReason, HttpCaching, Outcome, SingleflightLayer, 
 
 use crate::http::support::{
     Calls, app, fleet, get_with, join_all, layer, millis, outcome, secs, send, send_all, spawn, text, texts,
+    trusting_vary,
 };
 
 const URI: &str = "http://a.test/report";
@@ -21,7 +22,11 @@ fn values(request: &Request, name: &str) -> String {
 
 /// Returns two replicas whose responses vary on the header `name`, and contain its values.
 fn replicas(calls: &Calls, ttl: u64, name: &'static str) -> [Router; 2] {
-    fleet(|layer| layer.ttl(secs(ttl)), calls, move |request, _| ([("vary", name)], values(request, name)))
+    fleet(
+        |layer| trusting_vary(layer).ttl(secs(ttl)),
+        calls,
+        move |request, _| ([("vary", name)], values(request, name)),
+    )
 }
 
 /// Returns `each` requests per language and replica.
@@ -183,7 +188,7 @@ async fn request_keeps_its_call_when_the_foreign_variant_to_refresh_is_purged() 
 async fn request_bypasses_after_three_foreign_variants() {
     const NAMES: [&str; 6] = ["x-a", "x-b", "x-c", "x-d", "x-e", "x-f"];
     let calls = Calls::default();
-    let app = app(&layer(), &calls, |request, _| {
+    let app = app(&trusting_vary(layer()), &calls, |request, _| {
         let own = NAMES.iter().position(|name| request.headers().contains_key(*name)).unwrap();
         ([("vary", NAMES[..=own].join(", "))], NAMES[own])
     });

@@ -120,7 +120,8 @@ async fn pages_that_are_not_cached_are_reported_with_the_reason() {
 #[tokio::test(start_paused = true)]
 async fn reason_has_the_status_with_which_outer_middleware_refuses() {
     let limit = from_fn(|_: ConnectInfo<SocketAddr>, request: Request<Body>, next: Next| next.run(request));
-    let app = app(&layer().ttl(secs(60)), &Calls::default(), call_number).layer(limit);
+    let layer = layer().ttl(secs(60)).ignore_extensions([std::any::type_name::<ConnectInfo<SocketAddr>>()]);
+    let app = app(&layer, &Calls::default(), call_number).layer(limit);
     let failures = WarmUp::new(&app).run(pages(1)).await;
     let reason = &failures[0].reason;
     assert!(reason.contains("500 Internal Server Error") && reason.contains("`run_requests`"), "{reason}");

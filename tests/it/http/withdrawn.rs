@@ -12,7 +12,7 @@ use crate::{
     fleet::Fleet,
     http::{
         origin::{Replica, get, respond},
-        support::secs,
+        support::{secs, trusting_vary},
     },
 };
 
@@ -34,7 +34,7 @@ async fn sites(stale_while_revalidate: u64, identity: &Identity, first: Headers<
     for follows_headers in [false, true] {
         let configure = |layer: SingleflightLayer| {
             let layer = if follows_headers { layer.http_caching(HttpCaching::new()) } else { layer.ttl(secs(5)) };
-            let layer = layer.identity(identity.clone());
+            let layer = trusting_vary(layer).identity(identity.clone());
             layer.stale_while_revalidate(secs(stale_while_revalidate)).stale_if_error(secs(600))
         };
         let status = Arc::new(AtomicU16::new(200));

@@ -2,7 +2,7 @@
 
 mod recipe;
 
-use std::net::SocketAddr;
+use std::{any::type_name, net::SocketAddr};
 
 use axum::{
     Extension, Router,
@@ -31,6 +31,11 @@ async fn assert_finds(finding: &str, visitors: &'static [Visitor<'_>], leaking: 
     let failure = LocalSet::new().run_until(async { spawn_local(check(leaking)).await }).await;
     let message = failure.expect_err("the leak was not found").into_panic().downcast::<String>().unwrap();
     assert!(message.contains(finding), "{message}");
+}
+
+/// Declares types that are not equal for all clients.
+fn declared(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.ignore_extensions([type_name::<Tenant>(), type_name::<ConnectInfo<SocketAddr>>()])
 }
 
 const SECOND_VISITOR: &str = "for visitor 1, with 0 first and a cold cache";
@@ -109,8 +114,8 @@ async fn allow_list_inside_the_layer_is_found() {
     assert_finds(
         "for visitor 0, with 1 first",
         &[&|stranger| stranger.extension(peer(2)), &|office| office.extension(peer(1))],
-        |layer| report().layer(map_request(allow)).layer(layer.ttl(secs(10))),
-        |layer| report().layer(layer).layer(map_request(allow)),
+        |layer| report().layer(map_request(allow)).layer(declared(layer).ttl(secs(10))),
+        |layer| report().layer(declared(layer)).layer(map_request(allow)),
     )
     .await;
 }
@@ -129,13 +134,13 @@ async fn draft_behind_an_ignored_cookie_is_found() {
 
 /// Fails if the recipe does not compare the body.
 #[tokio::test(start_paused = true)]
-async fn tenant_in_an_unknown_header_is_found() {
+async fn tenant_in_an_ignored_header_is_found() {
     fn app(layer: SingleflightLayer) -> Router {
         Router::new().route("/", get(async |headers: HeaderMap| format!("{:?}", headers["x-shop"]))).layer(layer)
     }
 
     let visitors: &[Visitor<'_>] = &[&|user| user.header("x-shop", "acme"), &|user| user.header("x-shop", "globex")];
-    assert_finds(SECOND_VISITOR, visitors, app, |layer| app(layer.key(|key| key.header("x-shop")))).await;
+    assert_finds(SECOND_VISITOR, visitors, |layer| app(layer.key(|key| key.ignore_headers(["x-shop"]))), app).await;
 }
 
 /// Fails if the recipe does not compare the headers.
@@ -145,7 +150,7 @@ async fn personal_response_header_is_found() {
         Router::new().route("/", get(async |Extension(Tenant(name))| [("x-basket", name)])).layer(layer)
     }
 
-    assert_finds(SECOND_VISITOR, TENANTS, app, |layer| app(layer.identity(per_tenant()))).await;
+    assert_finds(SECOND_VISITOR, TENANTS, |layer| app(declared(layer)), app).await;
 }
 
 #[derive(Clone, Copy)]
@@ -163,8 +168,8 @@ fn orders(layer: SingleflightLayer) -> Router {
 
 /// Fails if the recipe cannot tell visitors apart whose headers are equal.
 #[tokio::test(start_paused = true)]
-async fn tenant_in_an_extension_is_found() {
-    assert_finds(SECOND_VISITOR, TENANTS, orders, |layer| orders(layer.identity(per_tenant()))).await;
+async fn tenant_in_a_declared_extension_is_found() {
+    assert_finds(SECOND_VISITOR, TENANTS, |layer| orders(declared(layer)), orders).await;
 }
 
 /// Fails if a clone in the recipe's reference caches too, so that both routers leak alike.
@@ -175,7 +180,13 @@ async fn dropped_partition_is_found() {
         orders(base.clone().identity(of_clone.ignore_header("cookie"))).layer(base)
     }
 
-    assert_finds(SECOND_VISITOR, TENANTS, |layer| app(layer, Identity::new()), |layer| app(layer, per_tenant())).await;
+    assert_finds(
+        SECOND_VISITOR,
+        TENANTS,
+        |layer| app(layer, Identity::unpartitioned()),
+        |layer| app(layer, per_tenant()),
+    )
+    .await;
 }
 
 /// Fails if the recipe does not read the result of a background refresh.
@@ -204,7 +215,8 @@ async fn leak_through_coalescing_alone_is_found() {
     macro_rules! assert_found {
         ($app:expr) => {
             let corrected: App = |layer| ($app as App)(layer.identity(per_tenant()));
-            assert_finds("for visitor 1, with 0 first and concurrent requests", TENANTS, $app, corrected).await;
+            let leaking: App = |layer| ($app as App)(declared(layer));
+            assert_finds("for visitor 1, with 0 first and concurrent requests", TENANTS, leaking, corrected).await;
         };
     }
 

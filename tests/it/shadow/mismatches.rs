@@ -27,7 +27,9 @@ async fn concurrent_difference_names_headers_and_cookies() {
     let _recorder = metrics::set_default_local_recorder(&recorder);
     let respond =
         |request: &Request, _| ([("x-price", line(request, "x-plan").to_owned())], line(request, "cookie").to_owned());
-    let layer = |memory: &Memory| shadow(memory).identity(Identity::new().ignore_cookies(["theme", "_ga"]));
+    let layer = |memory: &Memory| {
+        shadow(memory).identity(Identity::new().ignore_cookies(["theme", "_ga"]).ignore_header("x-plan"))
+    };
     let other = memory.replica();
     let apps = [&memory, &other].map(|memory| app(&layer(memory), &calls, respond));
 

@@ -73,8 +73,10 @@ pub struct Service {
     state: Arc<State>,
 }
 
+#[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 pub fn layer(memory: Memory) -> SingleflightLayer {
-    SingleflightLayer::new(memory, "attacked").limits(Limits::new().max_body(MAX_BODY))
+    // An attack is a header, which must not give the attacker a key of their own.
+    SingleflightLayer::new(memory, "attacked").key(|key| key.trust_vary()).limits(Limits::new().max_body(MAX_BODY))
 }
 
 impl Service {

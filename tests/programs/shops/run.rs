@@ -102,6 +102,11 @@ pub async fn history(shop: &Shop, has_layer: bool) -> History {
     History { reads, writes: site.writes.lock().unwrap().clone() }
 }
 
+/// The extension of a read only repeats its URI.
+fn new_layer(backend: &Memory) -> SingleflightLayer {
+    SingleflightLayer::new(backend.clone(), "shop").ignore_extensions([std::any::type_name::<Read>()])
+}
+
 impl Site {
     fn layer(&self, backend: &Memory) -> SingleflightLayer {
         let everything = Invalidation::new().everything();
@@ -109,7 +114,7 @@ impl Site {
             invalidation.route(&write, targets.iter().map(String::as_str).collect::<Vec<_>>())
         });
 
-        let mut layer = SingleflightLayer::new(backend.clone(), "shop").ttl(Duration::from_secs(60));
+        let mut layer = new_layer(backend).ttl(Duration::from_secs(60));
         if self.shop.caches_404 {
             let minute = Share::For(Duration::from_secs(60));
             layer = layer.share(move |head| if head.status == 404 { minute } else { Share::Default });
@@ -133,8 +138,7 @@ impl Site {
         for (route, methods, is_write) in pages.into_iter().chain(writes) {
             let inner = self.shop.inner.filter(|inner| inner.route == route && (inner.wraps_write || !is_write));
             let methods = layer.zip(inner).into_iter().fold(methods.clone(), |methods, (layer, inner)| {
-                let layer =
-                    if inner.is_clone { layer.clone() } else { SingleflightLayer::new(backend.clone(), "shop") };
+                let layer = if inner.is_clone { layer.clone() } else { new_layer(backend) };
                 methods.layer(layer.ttl(Duration::from_secs(600)))
             });
             router = router.route(route, methods);

@@ -10,7 +10,7 @@ mod origin;
 use std::{ops::AddAssign, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request};
+use http::{HeaderMap, Method, Request, request::Builder};
 use http_body_util::{BodyExt, Empty};
 use tokio::time::{sleep, timeout};
 use tower::{Layer, ServiceExt, service_fn};
@@ -20,7 +20,7 @@ use tower_singleflight::{
 
 use self::{
     oracle::{Got, check},
-    origin::Origin,
+    origin::{Origin, Template},
 };
 use crate::net::Net;
 
@@ -48,6 +48,7 @@ pub struct Tally {
     hits: u64,
     stale: u64,
     unshareable: u64,
+    hidden_users: u64,
     not_modified: u64,
     parts: u64,
     heads: u64,
@@ -64,6 +65,7 @@ impl AddAssign for Tally {
         self.hits += other.hits;
         self.stale += other.stale;
         self.unshareable += other.unshareable;
+        self.hidden_users += other.hidden_users;
         self.not_modified += other.not_modified;
         self.parts += other.parts;
         self.heads += other.heads;
@@ -81,6 +83,7 @@ impl Tally {
             (true, self.hits, "hit"),
             (true, self.stale, "stale"),
             (true, self.unshareable, "uncacheable"),
+            (true, self.hidden_users, "a user in an extension"),
             (true, self.not_modified, "not modified"),
             (true, self.parts, "partial content"),
             (true, self.heads, "HEAD from a stored GET"),
@@ -100,6 +103,7 @@ impl Tally {
             Outcome::Hit { .. } => self.hits += 1,
             Outcome::Stale { .. } => self.stale += 1,
             Outcome::Bypassed(BypassReason::Uncacheable) => self.unshareable += 1,
+            Outcome::Bypassed(BypassReason::Extension) => self.hidden_users += 1,
             _ => {}
         }
     }
@@ -112,11 +116,19 @@ pub struct Asked {
     method: Method,
     path: usize,
     fields: Vec<(&'static str, String)>,
+    /// Outer middleware has moved it into an extension, from which the handler reads it.
+    user: Option<User>,
     /// The time of the request in milliseconds.
     at: u64,
     /// The oldest version of the target that the client may receive. The change to it had finished before the request.
     floor: u64,
 }
+
+#[derive(Clone, Copy, Debug)]
+struct User;
+
+/// The headers that a handler reads without sending `Vary`, unless the layer follows HTTP's rules for caches.
+const READ_HEADERS: [&str; 4] = ["accept", "accept-language", "origin", "x-shop"];
 
 impl Asked {
     fn field(&self, name: &str) -> Option<&str> {
@@ -136,6 +148,9 @@ fn any_request(net: &Net, origin: &Origin, id: u64) -> Asked {
     };
     perhaps(1, "x-id", &[&id.to_string()]);
     perhaps(2, "accept-language", &["de", "en"]);
+    for name in ["accept", "origin", "x-shop"] {
+        perhaps(12, name, &["a", "b"]);
+    }
     perhaps(6, "authorization", &["Bearer ada", "Bearer bob"]);
     perhaps(12, "cookie", &["sid=1", "sid=2"]);
     perhaps(10, "range", &["bytes=2-5"]);
@@ -148,7 +163,8 @@ fn any_request(net: &Net, origin: &Origin, id: u64) -> Asked {
         _ => Method::GET,
     };
     let path = usize::from(net.below(4) == 0);
-    Asked { id, method, path, fields, at: origin.now(), floor: origin.floor(path) }
+    let user = (net.below(12) == 0).then_some(User);
+    Asked { id, method, path, fields, user, at: origin.now(), floor: origin.floor(path) }
 }
 
 /// The source of a response's TTL.
@@ -172,6 +188,7 @@ pub async fn run(plan: &Plan, seed: u64) -> Tally {
             // A pause would keep requests apart that could be mixed up, and its length is random.
             .uncacheable_ttl(Duration::ZERO);
         let layer = SingleflightLayer::new(net.replica(&store), "test").identity(identity()).limits(limits);
+        let layer = layer.key(|key| key.ignore_headers(["x-id"]));
         match plan.policy {
             Policy::Origin => layer.http_caching(HttpCaching::new()),
             Policy::Route => layer.ttl(TTL).stale_while_revalidate(WARMUP),
@@ -219,7 +236,7 @@ async fn client(
 ) -> Option<Got> {
     let request = Request::builder().method(asked.method.clone()).uri(PATHS[asked.path]);
     let request = asked.fields.iter().fold(request, |request, (name, line)| request.header(*name, line));
-    let request = request.body(Empty::<Bytes>::new()).unwrap();
+    let request = asked.user.into_iter().fold(request, Builder::extension).body(Empty::<Bytes>::new()).unwrap();
     let handler = {
         let (origin, asked) = (Arc::clone(&origin), asked.clone());
         service_fn(move |request: Request<Empty<Bytes>>| {
@@ -237,6 +254,7 @@ async fn client(
         Got::Response {
             status: head.status.as_u16(),
             outcome: *head.extensions.get().expect("every response has an outcome"),
+            has_template: head.extensions.get::<Template>().is_some(),
             headers: head.headers,
             body: String::from_utf8(body.into()).unwrap(),
         }

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method};
 use tower_singleflight::Outcome;
 
 use super::{
-    Asked, PATHS, Plan, Policy, TTL, Tally, WARMUP, named,
+    Asked, PATHS, Plan, Policy, READ_HEADERS, TTL, Tally, WARMUP, named,
     origin::{Made, number, tag},
 };
 
@@ -16,6 +16,7 @@ pub enum Got {
     Response {
         status: u16,
         outcome: Outcome,
+        has_template: bool,
         headers: HeaderMap,
         body: String,
     },
@@ -53,6 +54,8 @@ fn reach(plan: &Plan, made: &Made) -> Reach {
         || personal
         || silent
         || made.cookie
+        || made.has_template
+        || made.asked.user.is_some()
         || made.vary == "*"
         || made.asked.method == Method::PUT
     {
@@ -84,14 +87,19 @@ fn reach(plan: &Plan, made: &Made) -> Reach {
 /// Returns whether a request may receive only its own response.
 fn keeps_to_itself(plan: &Plan, asked: &Asked) -> bool {
     let names_user = asked.field("cookie").is_some() || asked.field("authorization").is_some() && !plan.rfc;
-    names_user || asked.field("cache-control") == Some("no-store") || asked.method == Method::PUT
+    names_user
+        || asked.user.is_some()
+        || asked.field("cache-control") == Some("no-store")
+        || asked.method == Method::PUT
 }
 
 pub fn check(plan: &Plan, books: &[Made], asked: &Asked, got: &Got, tally: &mut Tally) {
     let own = books.iter().position(|made| made.asked.id == asked.id);
-    let (status, outcome, headers, body) = match got {
+    let (status, outcome, has_template, headers, body) = match got {
         Got::Error(of) => return assert_eq!(*of, asked.id, "an error belongs to its own caller"),
-        Got::Response { status, outcome, headers, body } => (*status, *outcome, headers, &**body),
+        Got::Response { status, outcome, has_template, headers, body } => {
+            (*status, *outcome, *has_template, headers, &**body)
+        }
     };
     tally.count(outcome);
     let Some(made) = number(headers) else {
@@ -112,6 +120,7 @@ pub fn check(plan: &Plan, books: &[Made], asked: &Asked, got: &Got, tally: &mut 
 
     if own == Some(made) {
         assert_eq!(cookie.is_some(), response.cookie, "the own cookie is missing: {}", context());
+        assert_eq!(has_template, response.has_template, "the own extension is missing: {}", context());
         return;
     }
     if let Some(own) = own {
@@ -133,6 +142,9 @@ pub fn check(plan: &Plan, books: &[Made], asked: &Asked, got: &Got, tally: &mut 
     assert!(method, "another method: {}", context());
     for name in response.vary.split(", ").filter(|name| !name.is_empty()) {
         assert_eq!(asked.field(name), response.asked.field(name), "another variant: {}", context());
+    }
+    for name in READ_HEADERS.into_iter().filter(|_| plan.policy == Policy::Route) {
+        assert_eq!(asked.field(name), response.asked.field(name), "another {name}: {}", context());
     }
     if response.cache_control.contains("\"x-user\"") {
         assert!(named(headers, "x-user").is_none(), "the private header of another client: {}", context());

@@ -13,6 +13,10 @@ use tokio::time::{Instant, sleep};
 use super::{Asked, named};
 use crate::net::Net;
 
+/// The extension of a response from which outer middleware renders the page.
+#[derive(Clone)]
+pub struct Template;
+
 /// One execution, with its request and its response.
 #[derive(Clone, Debug)]
 pub struct Made {
@@ -23,6 +27,7 @@ pub struct Made {
     pub cache_control: &'static str,
     pub vary: &'static str,
     pub cookie: bool,
+    pub has_template: bool,
     pub body: String,
     /// The time of the response in milliseconds, and the time of its last confirmation.
     pub landed: u64,
@@ -134,6 +139,7 @@ impl Origin {
             cache_control: self.pick(&CACHE_CONTROL),
             vary: self.pick(&VARY),
             cookie: self.net.below(10) == 0,
+            has_template: self.net.below(15) == 0,
             body: String::new(),
             landed: self.now(),
             held: self.now(),
@@ -199,6 +205,9 @@ fn respond(number: usize, made: &Made) -> Response<Full<Bytes>> {
                 response = response.header(name, line);
             }
         }
+    }
+    if made.has_template {
+        response = response.extension(Template);
     }
     if made.cookie {
         response = response.header("set-cookie", format!("sid={}", made.asked.id));

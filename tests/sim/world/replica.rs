@@ -153,6 +153,7 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
     }
 
     let mut layer = SingleflightLayer::new(backend, "world")
+        .ignore_extensions([std::any::type_name::<RequestId>()])
         .ttl(duration(scenario.ttl))
         .stale_while_revalidate(duration(scenario.stale_while_revalidate))
         .stale_if_error(duration(scenario.stale_if_error))

@@ -80,10 +80,10 @@ fn is_uncacheable(result: &WorkResult<StoredResponse>) -> bool {
 #[tokio::test]
 async fn shared_response_lacks_headers_about_the_request() {
     let mut response = text("hello", &[("x-request-id", "7")]);
-    response.extensions_mut().insert("extension");
+    response.extensions_mut().insert(Outcome::Led);
     let (own, result) = lead_with(Method::GET, response).await;
     assert_eq!(own.headers()["x-request-id"], "7");
-    assert_eq!(own.extensions().get(), Some(&"extension"));
+    assert_eq!(own.extensions().get(), Some(&Outcome::Led));
     assert_eq!(data(own).await, "hello");
     let WorkResult::Value { value, fresh, stale, .. } = result else { panic!("{result:?}") };
     assert_eq!((fresh.as_secs(), stale.as_secs()), (20, 3));

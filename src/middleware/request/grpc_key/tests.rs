@@ -3,16 +3,11 @@ use http::Request;
 use super::*;
 
 fn keys(layer: &str) -> Keys {
-    Keys { layer: layer.into(), refine: None, shares_streams: false, is_outgoing: false }
+    Keys { layer: layer.into(), ..Keys::default() }
 }
 
 fn calls() -> CallKeys {
-    CallKeys {
-        methods: Vec::new(),
-        message_keys: Vec::new(),
-        metadata: vec!["x-tenant".parse().unwrap()],
-        max_message: 99,
-    }
+    CallKeys { metadata: vec!["x-tenant".parse().unwrap()], max_message: 99, ..CallKeys::default() }
 }
 
 const URI: &str = "http://a.test/hello.Greeter/Say";
@@ -24,7 +19,7 @@ fn head(uri: &str, lines: &[(&str, &str)]) -> Parts {
 }
 
 fn key(uri: &str, lines: &[(&str, &str)], message: &[u8]) -> Key {
-    calls().of(&keys("test"), ShareableCodes::default(), &head(uri, lines), message).unwrap()
+    calls().of(&keys("test"), (&Identity::new(), false), ShareableCodes::default(), &head(uri, lines), message).unwrap()
 }
 
 /// Fails if a part is missing in the key, or two parts run together.
@@ -53,11 +48,9 @@ fn different_calls_have_different_keys() {
 }
 
 #[test]
-fn other_headers_do_not_count() {
+fn headers_of_a_single_call_do_not_count() {
     let plain = key(URI, &[], b"a");
-    for (name, line) in
-        [("grpc-timeout", "5S"), ("user-agent", "tonic"), ("traceparent", "00-1"), ("te", "trailers"), ("x-other", "1")]
-    {
+    for (name, line) in [("grpc-timeout", "5S"), ("traceparent", "00-1"), ("te", "trailers")] {
         assert_eq!(key(URI, &[(name, line)], b"a"), plain, "{name}");
     }
     let accepting = |lines: &[&str]| {
@@ -76,13 +69,15 @@ fn other_headers_do_not_count() {
 fn replicas_with_different_shared_codes_have_different_keys() {
     let mut more = ShareableCodes::default();
     assert!(more.add(5));
-    let of = |codes| calls().of(&keys("test"), codes, &head(URI, &[]), b"a");
+    let of = |codes| calls().of(&keys("test"), (&Identity::new(), false), codes, &head(URI, &[]), b"a");
     assert_ne!(of(more), of(ShareableCodes::default()));
 }
 
 #[test]
 fn servers_of_one_layer_have_one_key() {
-    let of = |layer, uri| calls().of(&keys(layer), ShareableCodes::default(), &head(uri, &[]), b"a").unwrap();
+    let of = |layer, uri| {
+        calls().of(&keys(layer), (&Identity::new(), false), ShareableCodes::default(), &head(uri, &[]), b"a").unwrap()
+    };
     let key = of("greeter", "http://10.0.0.7:5000/hello.Greeter/Say");
     assert_eq!(key, of("greeter", "http://localhost:5001/hello.Greeter/Say"));
     assert_eq!(key, of("greeter", "/hello.Greeter/Say"));

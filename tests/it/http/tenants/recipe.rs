@@ -11,7 +11,10 @@ pub fn tenant_tag(extensions: &Extensions) -> Option<String> {
 
 /// `routes` receives the layer to clone for routes with their own settings, so that their pages have the tag too.
 pub fn cached(layer: SingleflightLayer, routes: impl FnOnce(&SingleflightLayer) -> Router) -> Router {
-    let layer = layer.invalidation(Invalidation::new().everything()).tags(|request, _| tenant_tag(&request.extensions));
+    let layer = layer
+        .ignore_extensions([std::any::type_name::<Tenant>()]) // requests with equal keys have the same tenant
+        .invalidation(Invalidation::new().everything())
+        .tags(|request, _| tenant_tag(&request.extensions));
     let purge_tenant = async |request: Request, next: middleware::Next| {
         let tag = if request.method().is_safe() { None } else { tenant_tag(request.extensions()) };
         (tag.map(|tag| PurgeTags::new([tag])), next.run(request).await)

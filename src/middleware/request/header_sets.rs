@@ -1,0 +1,164 @@
+//! The combinations of headers that a layer has seen in keys, and the headers whose values never repeat.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use http::HeaderName;
+use quick_cache::sync::Cache;
+use sha2::{Digest as _, Sha256};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::header_kind::may_contain_query;
+use crate::engine::Recent;
+
+/// After this many values in a row that were all new, a header counts as unique to each request.
+pub(crate) const MAX_NEW_VALUES: u32 = 100;
+
+/// The number and the greatest length of the sets whose hashes are remembered.
+const MAX_SETS: usize = 2048;
+const MAX_LENGTH: usize = 1024;
+
+/// The hash of the headers of a request. It is a part of stored keys, so it must not change.
+pub(super) type SetHash = [u8; 32];
+
+/// The headers in the key of a request, in the order of their arrival. Each is a line `name:value`.
+pub(super) struct HeaderSet(Vec<u8>);
+
+/// A request has a new value in a header whose values never repeat.
+pub(super) struct UniqueValue;
+
+/// What one layer has seen. A request that passes two layers must not look like a repeat to the second one.
+#[derive(Default)]
+pub(crate) struct HeaderSets {
+    /// A browser's headers take longer to hash than the rest of a hit.
+    sets: OnceLock<Cache<Box<[u8]>, Arc<KnownSet>>>,
+    /// The hashes of lines.
+    values: Recent<u64, (), 8192>,
+    /// By the hash of a name.
+    streaks: Recent<u64, Arc<Streak>, 256>,
+}
+
+struct KnownSet {
+    hash: SetHash,
+    streaks: Vec<Arc<Streak>>,
+}
+
+/// The number of new values of a header since its last repeat. It stays at the limit, because a client's retry repeats even an id.
+#[derive(Default)]
+struct Streak(AtomicU32);
+
+impl HeaderSet {
+    pub(super) fn new() -> Self {
+        Self(Vec::with_capacity(512))
+    }
+
+    /// Adds a line, whose value `write` appends.
+    pub(super) fn add(&mut self, name: &HeaderName, write: impl FnOnce(&mut Vec<u8>)) {
+        self.0.extend_from_slice(name.as_ref());
+        self.0.push(b':');
+        write(&mut self.0);
+        self.0.push(b'\n');
+    }
+
+    /// Returns each name with its whole line, sorted by name. The lines of one header keep their order.
+    fn lines(&self) -> Vec<(&str, &[u8])> {
+        let named = |line| Some((str::from_utf8(<[u8]>::split(line, |byte| *byte == b':').next()?).ok()?, line));
+        let mut lines: Vec<_> = self.0.split_inclusive(|byte| *byte == b'\n').filter_map(named).collect();
+        lines.sort_by_key(|(name, _)| *name);
+        lines
+    }
+
+    /// Returns each name with a hash of all its lines.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&str, u64)> {
+        let mut values: Vec<_> = self.lines().into_iter().map(|(name, line)| (name, xxh3_64(line))).collect();
+        values.dedup_by(|(next, line), (name, hash)| {
+            let is_same = next == name;
+            *hash = if is_same { hash.rotate_left(1) ^ *line } else { *hash };
+            is_same
+        });
+        values.into_iter()
+    }
+}
+
+impl HeaderSets {
+    /// Counts the values of a request, and returns their hash.
+    pub(super) fn hash(&self, set: &HeaderSet) -> Result<SetHash, UniqueValue> {
+        let sets = self.sets.get_or_init(|| Cache::new(MAX_SETS));
+        if let Some(known) = sets.get(set.0.as_slice()) {
+            known.streaks.iter().for_each(|streak| streak.end());
+            return Ok(known.hash);
+        }
+
+        let streaks = self.count(set)?;
+        let start = Sha256::new_with_prefix("headers\n");
+        let hash = set.lines().iter().fold(start, |hash, (_, line)| hash.chain_update(line));
+        let hash = hash.finalize().into();
+        if set.0.len() <= MAX_LENGTH {
+            sets.insert(set.0.as_slice().into(), Arc::new(KnownSet { hash, streaks }));
+        }
+        Ok(hash)
+    }
+
+    fn count(&self, set: &HeaderSet) -> Result<Vec<Arc<Streak>>, UniqueValue> {
+        // A proxy's copy of the URI has as many values as the URI has.
+        let headers = set.values().filter(|(name, _)| !may_contain_query(name));
+        let mut values = self.values.lock();
+        let mut streaks = self.streaks.lock();
+        let mut counted = Vec::new();
+        let mut has_unique_value = false;
+
+        for (name, value) in headers {
+            let name = xxh3_64(name.as_bytes());
+            let streak = streaks.get(&name).cloned().unwrap_or_else(|| {
+                let streak = Arc::default();
+                streaks.insert(name, Arc::clone(&streak));
+                streak
+            });
+
+            if values.get(&value).is_some() {
+                streak.end();
+            } else {
+                values.insert(value, ());
+                has_unique_value |= !streak.extend();
+            }
+            counted.push(streak);
+        }
+        if has_unique_value { Err(UniqueValue) } else { Ok(counted) }
+    }
+
+    /// Returns whether requests with a new value of this header bypass.
+    pub(crate) fn is_unique(&self, name: &str) -> bool {
+        self.streaks.lock().peek(&xxh3_64(name.as_bytes())).is_some_and(|streak| streak.is_at_limit())
+    }
+}
+
+impl Streak {
+    /// Returns `false` if it is at its limit already.
+    fn extend(&self) -> bool {
+        self.update(|length| (length < MAX_NEW_VALUES).then_some(length + 1))
+    }
+
+    /// Most requests find it at zero, and write nothing.
+    fn end(&self) {
+        self.update(|length| (1..MAX_NEW_VALUES).contains(&length).then_some(0));
+    }
+
+    fn update(&self, change: impl FnMut(u32) -> Option<u32>) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
+    }
+
+    fn is_at_limit(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == MAX_NEW_VALUES
+    }
+}
+
+impl fmt::Debug for HeaderSets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HeaderSets").finish_non_exhaustive()
+    }
+}
