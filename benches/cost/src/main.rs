@@ -13,8 +13,11 @@ use std::{
 
 use self::valgrind::{Counted, Redis};
 
-/// The greatest ratio that passes.
-const LIMIT: f64 = 1.05;
+/// The greatest ratios that pass.
+const LIMITS: Cost = [1.05; 3];
+
+/// The same for a request with the default key. Unlike that of the last release, this key is a variant, whose epoch takes further commands.
+const LIMITS_OF_A_VARIANT: Cost = [1.15, 1.4, 1.8];
 
 /// The programs in `src/bin`.
 const VERSIONS: [&str; 2] = ["current", "baseline"];
@@ -27,7 +30,7 @@ enum Backend {
 
 /// The scenarios of `requests.rs`, each with its number of requests. The start of Redis varies by some 100 000 instructions, so a
 /// scenario that costs it little needs many.
-const SCENARIOS: [(Backend, &str, usize); 15] = [
+const SCENARIOS: [(Backend, &str, usize); 23] = [
     (Backend::Memory, "hit", 2048),
     (Backend::Memory, "hit, http_caching", 2048),
     (Backend::Memory, "hit, tags", 2048),
@@ -35,6 +38,10 @@ const SCENARIOS: [(Backend, &str, usize); 15] = [
     (Backend::Memory, "bypass", 2048),
     (Backend::Memory, "bypass, http_caching", 2048),
     (Backend::Memory, "miss", 2048),
+    (Backend::Memory, "hit, browser", 2048),
+    (Backend::Memory, "miss, browser", 2048),
+    (Backend::Memory, "hit, browser and proxy", 2048),
+    (Backend::Memory, "miss, browser and proxy", 2048),
     (Backend::Memory, "hit, run", 2048),
     (Backend::Memory, "hit, run_borrowed", 2048),
     (Backend::Redis, "hit", 16_384),
@@ -43,9 +50,13 @@ const SCENARIOS: [(Backend, &str, usize); 15] = [
     (Backend::Redis, "hit, run_borrowed", 16_384),
     (Backend::Redis, CONCURRENT, 131_072),
     (Backend::Redis, "miss", 2048),
+    (Backend::Redis, "hit, browser", 16_384),
+    (Backend::Redis, "miss, browser", 2048),
+    (Backend::Redis, "hit, browser and proxy", 16_384),
+    (Backend::Redis, "miss, browser and proxy", 2048),
 ];
 
-/// The limit applies to lone requests, and so to all scenarios but this one.
+/// The limits apply to lone requests, and so to all scenarios but this one.
 const CONCURRENT: &str = "64 hits on one key";
 
 /// The requests of the first run, which the second one sends in addition to those that count.
@@ -59,34 +70,38 @@ const COLUMNS: [&str; 3] = ["instructions", "allocations", "instructions in Redi
 type Cost = [f64; 3];
 
 fn main() -> ExitCode {
-    println!("{:<30}{}", "", COLUMNS.map(|column| format!("{column:>28}")).concat());
+    println!("{:<34}{}", "", COLUMNS.map(|column| format!("{column:>28}")).concat());
 
     let mut too_costly = Vec::new();
     for (backend, scenario, requests) in SCENARIOS {
         let name = format!("{backend:?}: {scenario}");
         let [current, baseline] = VERSIONS.map(|version| per_request(version, backend, scenario, requests));
 
-        print!("{name:<30}");
-        for (column, (current, baseline)) in COLUMNS.iter().zip(current.into_iter().zip(baseline)) {
+        let is_variant = !["bypass", "http_caching", "run"].iter().any(|other| scenario.contains(other));
+        let limits = if is_variant { LIMITS_OF_A_VARIANT } else { LIMITS };
+
+        print!("{name:<34}");
+        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(limits).zip(current.into_iter().zip(baseline))
+        {
             // `Memory` costs Redis nothing.
             if current > 0.0 || baseline > 0.0 {
                 print!("{}", compared(current, baseline));
             }
-            if scenario != CONCURRENT && current > LIMIT * baseline {
-                too_costly.push(format!("{name}: {column}"));
+            if scenario != CONCURRENT && current > limit * baseline {
+                too_costly.push(format!("{name}: {column}, above {limit} times the baseline"));
             }
         }
         println!();
     }
 
     let [current, baseline] = VERSIONS.map(bytes_of_a_waiting_request);
-    println!("{:<30}{}", "bytes of a waiting request", compared(current, baseline));
+    println!("{:<34}{}", "bytes of a waiting request", compared(current, baseline));
 
     if too_costly.is_empty() {
-        println!("passed: no lone request costs more than {LIMIT} times as much");
+        println!("passed: no lone request exceeds its limits");
         ExitCode::SUCCESS
     } else {
-        println!("FAILED: above {LIMIT} times the baseline:\n  {}", too_costly.join("\n  "));
+        println!("FAILED:\n  {}", too_costly.join("\n  "));
         ExitCode::FAILURE
     }
 }

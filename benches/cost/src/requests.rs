@@ -32,6 +32,39 @@ const TTL: Duration = Duration::from_secs(3600);
 /// Every time limit, because valgrind makes both the requests and Redis many times slower.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+const HOT: &str = "http://a.test/report/7";
+
+type Line = (&'static str, &'static str);
+
+const PLAIN: [Line; 2] = [("accept", "*/*"), ("user-agent", "cost")];
+
+/// A navigation in Chrome.
+const BROWSER: [Line; 14] = [
+    ("sec-ch-ua", r#""Chromium";v="140", "Not=A?Brand";v="24", "Google Chrome";v="140""#),
+    ("sec-ch-ua-mobile", "?0"),
+    ("sec-ch-ua-platform", r#""Windows""#),
+    ("upgrade-insecure-requests", "1"),
+    (
+        "user-agent",
+        "Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36",
+    ),
+    (
+        "accept",
+        "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,image/apng,*/*;q=0.8,application/signed-exchange;v=b3;q=0.7",
+    ),
+    ("sec-fetch-site", "same-origin"),
+    ("sec-fetch-mode", "navigate"),
+    ("sec-fetch-user", "?1"),
+    ("sec-fetch-dest", "document"),
+    ("referer", "http://a.test/reports"),
+    ("accept-encoding", "gzip, deflate, br, zstd"),
+    ("accept-language", "de-DE,de;q=0.9,en-US;q=0.8,en;q=0.7"),
+    ("priority", "u=0, i"),
+];
+
+const PROXY: [Line; 3] =
+    [("x-forwarded-for", "198.51.100.7"), ("x-forwarded-proto", "https"), ("x-request-id", "9f2c41d07be35a68")];
+
 type Body = Empty<Bytes>;
 
 /// Stands in for the setting in a commit that lacks it.
@@ -105,6 +138,13 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
         Some(scenario) => (layer.verify(1e-9), scenario),
         None => (layer, scenario),
     };
+    let (headers, scenario) = match scenario.rsplit_once(", ") {
+        Some((scenario, "browser")) => (BROWSER.to_vec(), scenario),
+        Some((scenario, "browser and proxy")) => ([&BROWSER[..], &PROXY].concat(), scenario),
+        _ => (PLAIN.to_vec(), scenario),
+    };
+    let get = |uri| get(uri, &headers);
+    let hot = || get(HOT.to_owned());
     let has_tags = scenario == "hit, tags";
     let layer = if has_tags { layer.tags(|_, _| ["report:7", "reports", "author:1"]) } else { layer };
     let service = layer.layer(service_fn(handle));
@@ -165,13 +205,9 @@ async fn handle(_: Request<Body>) -> Result<Response<Full<Bytes>>, Infallible> {
     Ok(Response::new(Full::from(&[b'x'; 512][..])))
 }
 
-fn get(uri: String) -> Request<Body> {
-    let request = Request::get(uri).header("accept", "*/*").header("user-agent", "cost");
+fn get(uri: String, headers: &[Line]) -> Request<Body> {
+    let request = headers.iter().fold(Request::get(uri), |request, (name, value)| request.header(*name, *value));
     request.body(Empty::new()).expect("the request is valid")
-}
-
-fn hot() -> Request<Body> {
-    get("http://a.test/report/7".to_owned())
 }
 
 /// Sends a request, and reads the whole response.
@@ -199,7 +235,7 @@ where
 {
     let region = Region::new(ALLOCATOR);
     for _ in 0..requests {
-        tokio::spawn(service.clone().oneshot(hot()));
+        tokio::spawn(service.clone().oneshot(get(HOT.to_owned(), &PLAIN)));
     }
     // On one thread, this task runs after all others have been polled once.
     tokio::spawn(sleep(Duration::from_millis(10))).await.expect("sleeping does not panic");
