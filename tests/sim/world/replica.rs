@@ -14,7 +14,7 @@ use tokio::{
 };
 use tower::{BoxError, Layer, ServiceExt, service_fn, util::BoxCloneService};
 use tower_singleflight::{
-    Handle, HttpCaching, Limits, Overload, SingleflightLayer,
+    Handle, HttpCaching, Limits, Overload, RequestKey, SingleflightLayer,
     backend::{Backend, Memory, Redis},
 };
 
@@ -162,6 +162,10 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
         .share_streams(scenario.has(EventStreams))
         .invalidation(ladder::invalidation(scenario))
         .limits(limits);
+    // Redis invalidates the key of a URI in another way than the default key, which is a variant of it.
+    if scenario.seed.is_multiple_of(2) {
+        layer = layer.key(trust_vary);
+    }
     if scenario.has(MaxAge) {
         layer = layer.http_caching(HttpCaching::new());
     }
@@ -169,6 +173,10 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
         layer = layer.max_executions(scenario.pool).limit_bypassed(scenario.has(LimitBypassed));
     }
     layer
+}
+
+fn trust_vary(key: RequestKey<'_>) -> RequestKey<'_> {
+    key.trust_vary()
 }
 
 fn boxed<B>(response: Response<B>) -> Response<AnyBody>
