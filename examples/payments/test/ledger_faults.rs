@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustix::process::{Pid, Signal, kill_process};
-use sqlx::{PgConnection, PgPool, query_scalar, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, query_scalar, raw_sql};
 use support::{
     Server,
     postgres::Postgres,
@@ -55,12 +55,12 @@ impl Bank {
     /// Returns a connection that keeps the locks of `sql` until it is dropped.
     async fn hold(&self, sql: &str) -> PgConnection {
         let mut connection = self.postgres.connect().await;
-        raw_sql(sql).execute(&mut connection).await.unwrap();
+        raw_sql(AssertSqlSafe(sql)).execute(&mut connection).await.unwrap();
         connection
     }
 
     async fn count(&self, sql: &str) -> i64 {
-        query_scalar(sql).fetch_one(&self.admin).await.unwrap()
+        query_scalar(AssertSqlSafe(sql)).fetch_one(&self.admin).await.unwrap()
     }
 
     /// Returns the client of a payment that waits in its commit.

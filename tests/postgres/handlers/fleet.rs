@@ -4,7 +4,7 @@ use std::{fs, process::Stdio};
 
 use reqwest::{Client, Method};
 use rustix::process::{Pid, Signal, kill_process};
-use sqlx::{PgConnection, PgPool, query_scalar, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, query_scalar, raw_sql};
 use support::{
     Server,
     postgres::Postgres,
@@ -116,11 +116,11 @@ impl Fleet {
     }
 
     pub async fn execute(&self, sql: &str) {
-        raw_sql(sql).execute(&self.admin).await.unwrap();
+        raw_sql(AssertSqlSafe(sql)).execute(&self.admin).await.unwrap();
     }
 
     pub async fn number(&self, sql: &str) -> i64 {
-        query_scalar(sql).fetch_one(&self.admin).await.unwrap()
+        query_scalar(AssertSqlSafe(sql)).fetch_one(&self.admin).await.unwrap()
     }
 
     /// Returns the number of `loads` or of permission `checks` so far.
@@ -130,7 +130,7 @@ impl Fleet {
 
     pub async fn hold(&self, lock: &str) -> Hold {
         let mut connection = self.postgres.connect().await;
-        raw_sql(&format!("BEGIN; {lock}")).execute(&mut connection).await.unwrap();
+        raw_sql(AssertSqlSafe(format!("BEGIN; {lock}"))).execute(&mut connection).await.unwrap();
         Hold(connection)
     }
 

@@ -11,7 +11,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use sqlx::{PgPool, postgres::PgListener, query_scalar, raw_sql};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgListener, query_scalar, raw_sql};
 use support::{LONG, MS, Server, postgres::Postgres, wait::Polling};
 use tokio::{
     io::copy_bidirectional,
@@ -66,7 +66,7 @@ impl Shop {
     }
 
     async fn execute(&self, sql: &str) {
-        raw_sql(sql).execute(&self.pool).await.unwrap();
+        raw_sql(AssertSqlSafe(sql)).execute(&self.pool).await.unwrap();
     }
 
     async fn execute_without_trigger(&self, sql: &str) {
@@ -212,7 +212,7 @@ async fn trigger_bounds_the_notifications_of_a_transaction() {
         ("UPDATE products SET name = 'clog' WHERE id <= 1000", (1001, false)),
         ("DO $$ BEGIN FOR n IN 1..5000 LOOP DELETE FROM products WHERE id = n; END LOOP; END $$", (1002, true)),
     ] {
-        raw_sql(&format!("{write}; NOTIFY purge, 'end'")).execute(&mut writer).await.unwrap();
+        raw_sql(AssertSqlSafe(format!("{write}; NOTIFY purge, 'end'"))).execute(&mut writer).await.unwrap();
         let mut tags = Vec::new();
         loop {
             match listener.recv().await.unwrap().payload() {
@@ -231,7 +231,10 @@ async fn trigger_fires_on_a_logical_subscriber() {
     shop.listen(shop.postgres.port).await;
     let publisher = Postgres::start_with(10, "wal_level = logical");
     let mut writer = publisher.connect().await;
-    raw_sql(&format!("{TABLE}; CREATE PUBLICATION shop FOR TABLE products")).execute(&mut writer).await.unwrap();
+    raw_sql(AssertSqlSafe(format!("{TABLE}; CREATE PUBLICATION shop FOR TABLE products")))
+        .execute(&mut writer)
+        .await
+        .unwrap();
     // The launcher would otherwise wait for up to 5 s before it starts the subscription's worker.
     shop.execute("ALTER SYSTEM SET wal_retrieve_retry_interval = 50").await;
     shop.execute("SELECT pg_reload_conf()").await;

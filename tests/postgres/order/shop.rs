@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, process::Stdio};
 
 use reqwest::{Client, Method};
-use sqlx::{PgConnection, PgPool, query_scalar, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, query_scalar, raw_sql};
 use support::{Server, postgres::Postgres, proxy::Proxy, wait::until};
 use tempfile::NamedTempFile;
 use tokio::{
@@ -101,12 +101,12 @@ impl Shop {
     }
 
     pub async fn execute(&self, sql: &str) {
-        raw_sql(sql).execute(&self.admin).await.unwrap();
+        raw_sql(AssertSqlSafe(sql)).execute(&self.admin).await.unwrap();
     }
 
     pub async fn hold(&self, lock: &str) -> Hold {
         let mut connection = self.postgres.connect().await;
-        raw_sql(&format!("BEGIN; {lock}")).execute(&mut connection).await.unwrap();
+        raw_sql(AssertSqlSafe(format!("BEGIN; {lock}"))).execute(&mut connection).await.unwrap();
         Hold(connection)
     }
 

@@ -45,7 +45,8 @@ async fn lead(mutex: &Mutex, pool: &PgPool) -> Result<Infallible, BoxError> {
 async fn consume(pool: &PgPool, fence: i64) -> Result<(), BoxError> {
     let mut tx = pool.begin().await?;
     // Otherwise a paused leader would block its successor with the following row lock.
-    query(&format!("SET LOCAL idle_in_transaction_session_timeout = {}", MAX_STEP.as_millis()))
+    query("SELECT set_config('idle_in_transaction_session_timeout', $1, true)")
+        .bind(MAX_STEP.as_millis().to_string())
         .execute(&mut *tx)
         .await?;
     let claim = query("UPDATE leader SET fence = $1 WHERE fence <= $1").bind(fence).execute(&mut *tx).await?;
