@@ -72,7 +72,7 @@ impl Ledger {
     pub(crate) fn fresh_time(&self, result: Subject<'_, Key>, record: RecordInfo) -> FreshTime {
         let is_provisional = matches!(result, Subject::Result(tags, _) if tags.is_provisional());
         match self.judge(result, Use::Hit).expiry() {
-            Some((at, now)) => FreshTime::provisional(expire(record, at, now).lifetimes.fresh),
+            Some((expiry, now)) => FreshTime::provisional(expire(record, expiry, now).lifetimes.fresh),
             None => FreshTime { length: record.lifetimes.fresh, is_provisional },
         }
     }

@@ -91,19 +91,18 @@ impl Found {
         RecordInfo { fence: self.fence, age: self.age, lifetimes: self.lifetimes }
     }
 
-    /// Ends the fresh time at `expiry`.
-    pub(crate) fn expire(&mut self, expiry: time::Instant<time::Store>, now: time::Instant<time::Store>) {
+    pub(crate) fn expire(&mut self, expiry: writes::Expiry, now: time::Instant<time::Store>) {
         self.tags.set_provisional();
         RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = writes::expire(self.info(), expiry, now);
     }
 
-    /// Returns the result with the fresh time that an earlier [`expire`](Self::expire) has left it.
+    /// Returns the result with the lifetimes that an earlier [`expire`](Self::expire) has left it.
     #[cfg(feature = "redis")]
-    pub(super) fn expired_at(mut self, fresh: Duration) -> Self {
+    pub(super) fn expired_with(mut self, left: Lifetimes) -> Self {
         self.tags.set_provisional();
         Self {
             age: self.age.max(Duration::from_micros(1)),
-            lifetimes: Lifetimes { fresh, keep: self.lifetimes.total(), ..self.lifetimes },
+            lifetimes: Lifetimes { keep: self.lifetimes.total(), ..left },
             ..self
         }
     }

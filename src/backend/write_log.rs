@@ -158,6 +158,11 @@ impl WriteLog {
         lock(&self.entries).invalidations().max(self.on_their_way.load(Ordering::Relaxed))
     }
 
+    /// Returns whether further expiries can become pending without turning into removals.
+    pub(crate) fn has_room_for_expiries(&self) -> bool {
+        lock(&self.entries).windows < MAX_PENDING / 2
+    }
+
     /// Returns whether no removal is pending, and no purge has been pending `since` a moment.
     pub(super) fn is_quiet(&self, since: Option<WriteNumber>) -> bool {
         let quiet_since = self.quiet_since.load(Ordering::Acquire);

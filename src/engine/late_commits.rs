@@ -1,7 +1,10 @@
-//! Invalidates a key again and again after a write of unknown outcome, because the database may still commit it.
+//! The cure for a write of unknown outcome: invalidate now, and again and again, because the database may still commit it.
 //!
 //! For example, an `UPDATE` waits for a row lock, and its client leaves. A reader caches the old row, and 20 s later the `UPDATE` commits.
 //! A longer window would not help, because each reader applies its own `settle`.
+//!
+//! Any client can cause such a write. So of a *series* of failures that are less than [`GRACE`] apart, only the first expires results
+//! immediately. The others keep the window open, in which results are fresh for a second, and end no flight.
 
 use std::{
     collections::HashMap,
@@ -11,14 +14,14 @@ use std::{
 
 use tokio::{
     runtime::Handle,
-    sync::Notify,
+    sync::{Notify, oneshot},
     time::{Instant, timeout_at},
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{operations::Engine, retries::retry_key};
+use super::{operations::Engine, retries::PurgeStatus};
 use crate::{
-    backend::{ProcessState, Write, WriteKind},
+    backend::{ProcessState, Purge, Tag, Write, WriteKind, WriteNumber, patient_timeout},
     bounded::Throttle,
     key::Key,
     monitor::log_due,
@@ -29,121 +32,193 @@ use crate::{
 /// A schedule ends with the first invalidation that is this long after the last failure.
 const LATEST_COMMIT: Duration = Duration::from_secs(60);
 
-/// The shortest pause between two invalidations of a key. Within [`GRACE`], the second would only continue a series, and would not
-/// expire the value that was stored in between.
+/// The shortest pause after the last failure. Within [`GRACE`], an invalidation would only continue a series, and would not expire the
+/// result that was stored in between.
 const MIN_PAUSE: Duration = GRACE.saturating_add(Duration::from_millis(100));
 
-/// The greatest number of schedules of a backend handle.
-const MAX_KEYS: usize = 10_000;
+/// The greatest number of schedules of a backend handle, for its groups and for its layers.
+const MAX_SCHEDULES: usize = 10_000;
+
+/// What a write of unknown outcome may have changed. A key comes with its `settle`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Doubted {
+    Value(Key, Duration),
+    Page(Key, Duration),
+    Tag(Tag),
+}
+
+/// What a schedule sends, again and again.
+type Invalidation = (Doubted, WriteKind);
 
 /// An entry of the [`ProcessState`].
 #[derive(Default)]
 struct Schedules {
-    keys: HashMap<Key, Schedule>,
+    /// Apart from the pages, so that the clients of a layer cannot use up their room.
+    of_values: HashMap<Invalidation, Schedule>,
+    of_pages: HashMap<Invalidation, Schedule>,
     warnings: Throttle,
 }
 
+impl Schedules {
+    fn table(&mut self, (doubted, _): &Invalidation) -> &mut HashMap<Invalidation, Schedule> {
+        if matches!(doubted, Doubted::Value(..)) { &mut self.of_values } else { &mut self.of_pages }
+    }
+}
+
 struct Schedule {
+    /// Orders the schedules, because a seeded simulation must always do the same.
+    number: WriteNumber,
     /// The last failure. The pauses that it needs are also short enough for all earlier failures.
     failed: Instant,
     /// Set if the next invalidation is due immediately. `drain` waits for this token, and not for the task.
     urgent: Option<TaskTrackerToken>,
+    /// Set if that invalidation is the first of a series. It receives whether the store has acknowledged it.
+    first: Option<oneshot::Sender<bool>>,
     changed: Arc<Notify>,
 }
 
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
-    /// Like [`write_within_budget`](Self::write_within_budget), for at least one key, and with one budget for all. Returns `None` if it has
-    /// not waited for the replies, and otherwise whether all have succeeded.
-    pub(crate) async fn write_all(&self, keys: &[Key], write: Write, has_budget: bool) -> Option<bool> {
-        let number = self.ledger.log.next();
-        let sent: Vec<_> = keys.iter().map(|key| self.write(key, write)).collect();
-        let mut answered = 0;
-        let replies = async {
-            let mut is_delivered = true;
-            for reply in sent {
-                is_delivered &= reply.await.is_ok();
-                answered += 1;
-            }
-            is_delivered
+    /// Starts the schedules for a write of unknown outcome, or makes them start over. A soft one keeps the stale window.
+    ///
+    /// The future need not be polled. It waits within one budget for the invalidations that are sent immediately, and returns whether
+    /// the store has acknowledged them, or `None` if there are none.
+    pub(crate) fn expect_late_commit<I: IntoIterator<Item = Doubted>>(
+        &self,
+        doubted: I,
+        is_soft: bool,
+        runtime: &Handle,
+    ) -> impl Future<Output = Option<bool>> + use<T, I> {
+        let _entered = runtime.enter();
+        let kind = match (self.has_windows(), is_soft) {
+            (false, _) => WriteKind::Removed,
+            (true, true) => WriteKind::Expired,
+            (true, false) => WriteKind::Unknown,
         };
+        let firsts: Vec<_> = doubted.into_iter().filter_map(|doubted| self.schedule((doubted, kind))).collect();
 
-        let is_delivered = async { if has_budget { self.within_budget(&keys[0], replies).await } else { None } }.await;
-        if is_delivered.is_none() && write.kind.removes() {
-            // Too many pending keys become a purge of everything, so the keys that were answered must not count.
-            for key in &keys[answered..] {
-                retry_key(&self.backend, key, Write::REMOVAL, number);
-                self.invalidate_flights(key);
+        let budget = self.budget();
+        async move {
+            if firsts.is_empty() {
+                return None;
             }
+            let replies = async {
+                let mut is_acknowledged = true;
+                for first in firsts {
+                    is_acknowledged &= first.await.unwrap_or(false);
+                }
+                is_acknowledged
+            };
+            Some(patient_timeout(budget, replies).await.unwrap_or(false))
         }
-        is_delivered
     }
 
-    /// Starts the schedule of `key`, or makes it start over.
-    pub(crate) fn expect_late_commit(&self, key: Key, settle: Duration, runtime: &Handle) {
-        let _entered = runtime.enter();
-        let write = Write { kind: if self.has_windows() { WriteKind::Unknown } else { WriteKind::Removed }, settle };
+    /// Returns the reply to the immediate invalidation, if this failure starts a series.
+    fn schedule(&self, invalidation: Invalidation) -> Option<oneshot::Receiver<bool>> {
         let state = self.process_state();
         state.before_drain.get_or_init(|| hurry_all);
         let shared = state.get::<Mutex<Schedules>>();
         let mut schedules = lock(&shared);
+        let table = schedules.table(&invalidation);
+        let failed = Instant::now();
+        let (first, reply) = oneshot::channel();
 
-        if let Some(schedule) = schedules.keys.get_mut(&key) {
-            schedule.failed = Instant::now();
-            if state.is_stopping() {
+        if let Some(schedule) = table.get_mut(&invalidation) {
+            let starts_series = failed - schedule.failed >= GRACE;
+            schedule.failed = failed;
+            if starts_series {
+                schedule.first = Some(first);
+            }
+            if starts_series || state.is_stopping() {
                 schedule.urgent = Some(self.unfinished.token());
             }
             schedule.changed.notify_one();
-        } else if schedules.keys.len() < MAX_KEYS {
-            let changed = Arc::new(Notify::new());
-            let urgent = Some(self.unfinished.token());
-            schedules.keys.insert(key.clone(), Schedule { failed: Instant::now(), urgent, changed: changed.clone() });
-            // A runtime that has shut down drops the task inside `spawn`, and that takes the lock.
-            drop(schedules);
-            runtime.spawn(Task { schedules: shared, key, is_done: false }.run(self.clone(), write, changed));
-        } else {
+            return starts_series.then_some(reply);
+        }
+
+        if table.len() >= MAX_SCHEDULES {
             log_due!(
                 WARN ONCE, schedules.warnings, "full";
-                "`Group::write` has failed or was cancelled for {MAX_KEYS} keys within about a minute, so further keys are invalidated \
-                 only once, and a late commit can leave their values outdated for the TTL: reject invalid requests before `write`, \
-                 or call `purge_all` when the database has recovered"
+                "writes have failed or were cancelled for {MAX_SCHEDULES} keys or tags within about a minute, so further ones are \
+                 invalidated only once, and a late commit can leave their results outdated for the TTL: reject invalid requests \
+                 before the write, or call `purge_all` when the database has recovered"
             );
             drop(schedules);
-            drop(self.write(&key, write));
+            let engine = self.clone();
+            self.unfinished.spawn(async move { engine.send(&invalidation.0, invalidation.1).await });
+            return None;
+        }
+
+        let changed = Arc::new(Notify::new());
+        let urgent = Some(self.unfinished.token());
+        let number = self.ledger.log.next();
+        let schedule = Schedule { number, failed, urgent, first: Some(first), changed: Arc::clone(&changed) };
+        table.insert(invalidation.clone(), schedule);
+        // A runtime that has shut down drops the task inside `spawn`, and that takes the lock.
+        drop(schedules);
+        tokio::spawn(Task { schedules: shared, invalidation, is_done: false }.run(self.clone(), changed));
+        Some(reply)
+    }
+
+    /// Returns whether the store has acknowledged the write within its budget.
+    async fn send(&self, doubted: &Doubted, kind: WriteKind) -> bool {
+        match *doubted {
+            Doubted::Value(ref key, settle) => {
+                let is_acknowledged = self.write_within_budget(key, Write { kind, settle }).await;
+                if !is_acknowledged {
+                    // The retries reach only the store, and this replica serves its own copy meanwhile.
+                    self.end_outage_copies(key);
+                }
+                is_acknowledged
+            }
+            Doubted::Page(ref key, settle) => self.write_within_budget(key, Write { kind, settle }).await,
+            Doubted::Tag(tag) => {
+                self.purge_within_budget(Purge::Tags(vec![tag]), kind).await == PurgeStatus::Acknowledged
+            }
         }
     }
 }
 
 /// Makes each schedule send one invalidation that `drain` waits for.
 fn hurry_all(state: &ProcessState) {
-    for schedule in lock(&state.get::<Mutex<Schedules>>()).keys.values_mut() {
+    let schedules = state.get::<Mutex<Schedules>>();
+    let Schedules { of_values, of_pages, .. } = &mut *lock(&schedules);
+    let mut all: Vec<_> = of_values.values_mut().chain(of_pages.values_mut()).collect();
+    all.sort_unstable_by_key(|schedule| schedule.number);
+    for schedule in all {
         schedule.urgent = Some(state.unfinished.token());
         schedule.changed.notify_one();
     }
 }
 
-/// Runs the schedule of one key, and removes it in the end.
+/// Runs one schedule, and removes it in the end.
 struct Task {
     schedules: Arc<Mutex<Schedules>>,
-    key: Key,
+    invalidation: Invalidation,
     is_done: bool,
 }
 
 enum Step {
-    Send(Option<TaskTrackerToken>),
+    Send { _urgent: Option<TaskTrackerToken>, first: Option<oneshot::Sender<bool>> },
     WaitUntil(Instant),
 }
 
 impl Task {
-    async fn run<T: Clone + Send + Sync + 'static>(mut self, engine: Engine<T>, write: Write, changed: Arc<Notify>) {
+    async fn run<T: Clone + Send + Sync + 'static>(mut self, engine: Engine<T>, changed: Arc<Notify>) {
         let mut sent = Instant::now();
         while let Some(step) = self.next(sent) {
             match step {
                 Step::WaitUntil(due) => drop(timeout_at(due, changed.notified()).await),
-                Step::Send(_unfinished) => {
+                Step::Send { _urgent, first } => {
                     sent = Instant::now();
-                    if engine.write_all(std::slice::from_ref(&self.key), write, true).await != Some(true) {
-                        // The retries reach only the store, and this replica serves its own copy meanwhile.
-                        engine.end_outage_copies(&self.key);
+                    let (doubted, kind) = &self.invalidation;
+                    // The store cannot tell a new failure from the last invalidation of the schedule, and would grant its grace. In an
+                    // outage, failing requests must not fill the log of pending writes, whose overflow purges everything.
+                    let expires =
+                        first.is_some() && *kind == WriteKind::Unknown && engine.ledger.log.has_room_for_expiries();
+                    let expiry = async { !expires || engine.send(doubted, WriteKind::Expired).await };
+                    let acknowledged = tokio::join!(biased; expiry, engine.send(doubted, *kind));
+                    if let Some(first) = first {
+                        let _ = first.send(acknowledged == (true, true));
                     }
                 }
             }
@@ -153,34 +228,44 @@ impl Task {
     /// Returns what follows the invalidation that was `sent` then. A new failure can only bring the next invalidation forward.
     fn next(&mut self, sent: Instant) -> Option<Step> {
         let mut schedules = lock(&self.schedules);
-        let schedule = schedules.keys.get_mut(&self.key)?;
+        let table = schedules.table(&self.invalidation);
+        let schedule = table.get_mut(&self.invalidation)?;
         let covered = sent.saturating_duration_since(schedule.failed);
         if covered > LATEST_COMMIT {
             // Under the same lock, or a new failure could be added to a schedule that has ended.
             self.is_done = true;
-            schedules.keys.remove(&self.key);
-            if schedules.keys.is_empty() {
-                // Frees the table, and lets the next incident warn again.
+            table.remove(&self.invalidation);
+            if schedules.of_values.is_empty() && schedules.of_pages.is_empty() {
+                // Frees the tables, and lets the next incident warn again.
                 *schedules = Schedules::default();
             }
             return None;
         }
 
-        let due = sent + covered.max(MIN_PAUSE);
-        let urgent = schedule.urgent.take();
-        Some(if urgent.is_some() || due <= Instant::now() { Step::Send(urgent) } else { Step::WaitUntil(due) })
+        // The store must see one series too, or each of these invalidations would end the running flights.
+        let continues_series = schedule.failed > sent && self.invalidation.1 == WriteKind::Unknown;
+        let due = sent + if continues_series { GRACE / 2 } else { covered.max(MIN_PAUSE) };
+        Some(if schedule.urgent.is_some() || due <= Instant::now() {
+            Step::Send { _urgent: schedule.urgent.take(), first: schedule.first.take() }
+        } else {
+            Step::WaitUntil(due)
+        })
     }
 }
 
-/// If the task ends with its runtime, the next failure of the key starts another one.
+/// If the task ends with its runtime, the next failure starts another one.
 impl Drop for Task {
     fn drop(&mut self) {
+        if self.is_done {
+            return;
+        }
         let mut schedules = lock(&self.schedules);
-        if !self.is_done && schedules.keys.remove(&self.key).is_some_and(|schedule| schedule.urgent.is_some()) {
+        let schedule = schedules.table(&self.invalidation).remove(&self.invalidation);
+        if schedule.is_some_and(|schedule| schedule.urgent.is_some()) {
             log_due!(
                 WARN ONCE, schedules.warnings, "shutdown";
-                "the runtime has shut down during a `Group::write`, so its value can stay outdated for the TTL: stop all writers, \
-                 and then call the backend's `drain`"
+                "the runtime has shut down during a write, so results can stay outdated for their TTL: stop all writers, and then \
+                 call the backend's `drain`"
             );
         }
     }

@@ -73,6 +73,7 @@ pub(crate) use self::{
     call::{Call, CallKind},
     in_caller::{LOOK, STALLED},
     jitter::Jitter,
+    late_commits::Doubted,
     limiter::Limiter,
     local_flight::WaiterHandle,
     mode::ModeSwitch,

@@ -622,6 +622,32 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         matches!(result, Some(Ok(())))
     }
 
+    /// Like [`write_within_budget`](Self::write_within_budget), for at least one key, and with one budget for all. Returns `None` if it has
+    /// not waited for the replies, and otherwise whether all have succeeded.
+    pub(crate) async fn write_all(&self, keys: &[Key], write: Write, has_budget: bool) -> Option<bool> {
+        let number = self.ledger.log.next();
+        let sent: Vec<_> = keys.iter().map(|key| self.write(key, write)).collect();
+        let mut answered = 0;
+        let replies = async {
+            let mut is_delivered = true;
+            for reply in sent {
+                is_delivered &= reply.await.is_ok();
+                answered += 1;
+            }
+            is_delivered
+        };
+
+        let is_delivered = async { if has_budget { self.within_budget(&keys[0], replies).await } else { None } }.await;
+        if is_delivered.is_none() && write.kind.removes() {
+            // Too many pending keys become a purge of everything, so the keys that were answered must not count.
+            for key in &keys[answered..] {
+                retry_key(&self.backend, key, Write::REMOVAL, number);
+                self.invalidate_flights(key);
+            }
+        }
+        is_delivered
+    }
+
     /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.
     pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
         self.write_within_budget(key, Write::REMOVAL).await;

@@ -73,8 +73,8 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         if !validity.is_usable() {
             return None;
         }
-        if let Some((at, now)) = validity.expiry() {
-            found.expire(at, now);
+        if let Some((expiry, now)) = validity.expiry() {
+            found.expire(expiry, now);
         }
 
         let stored = StoredValue { is_outage_copy: true, provenance, ..decode(&*self.codec, &found)? };

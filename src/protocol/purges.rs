@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     time,
-    writes::{History, WriteKind, Writes},
+    writes::{Expiry, History, WriteKind, Writes},
 };
 
 type Instant = time::Instant<time::Store>;
@@ -263,9 +263,9 @@ impl PurgeList {
         self.tags.get(&tag).max(replaced).copied().unwrap_or_default()
     }
 
-    /// Returns when a result with these tags expires, if one of them was expired after its work started.
-    pub(super) fn expiry(&self, tags: &Tags, now: Instant) -> Option<Instant> {
-        tags.tags.iter().filter_map(|tag| self.marked.get(tag)?.expiry(tags.last_purge.time(), now)).min()
+    /// Returns how a result with these tags expires, if one of them was expired after its work started.
+    pub(super) fn expiry(&self, tags: &Tags, now: Instant) -> Option<Expiry> {
+        tags.tags.iter().filter_map(|tag| self.marked.get(tag)?.expiry(tags.last_purge.time(), now)).reduce(Expiry::and)
     }
 
     /// Returns the last writes to any of these tags. A purge of everything is none: its window would cause several cold starts.

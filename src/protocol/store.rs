@@ -395,8 +395,8 @@ impl Slot {
         notices
     }
 
-    /// Ends the fresh time of the record at `expiry`. Like an invalidation, it keeps a running flight from storing its result.
-    pub fn expire_at(&mut self, now: Instant, expiry: Instant, retention: Duration) -> Notices {
+    /// Expires the record. Like an invalidation, it keeps a running flight from storing its result.
+    pub fn expire_at(&mut self, now: Instant, expiry: writes::Expiry, retention: Duration) -> Notices {
         self.shorten(now, expiry);
         let record = self.record.clone();
         let notices = self.invalidate(now, retention);
@@ -404,8 +404,8 @@ impl Slot {
         notices
     }
 
-    /// Ends the fresh time of the record at `expiry`, as an expiry by tag does.
-    pub fn shorten(&mut self, now: Instant, expiry: Instant) {
+    /// Expires the record, as an expiry by tag does.
+    pub fn shorten(&mut self, now: Instant, expiry: writes::Expiry) {
         self.expire(now);
         if let Some(record) = &mut self.record {
             let RecordInfo { age, lifetimes, .. } = writes::expire(record.info(now), expiry, now);

@@ -10,7 +10,7 @@ use super::{
     lease::{Lifetimes, RecordInfo},
     purges::{PurgeList, PurgeNumber, Tag, Tags},
     time,
-    writes::{Writes, expire},
+    writes::{Expiry, Writes, expire},
 };
 
 type Instant = time::Instant<time::Store>;
@@ -76,8 +76,8 @@ pub enum Validity {
     Provisional(Lifetimes),
     /// Its fresh time ends early, and its stale windows count from then.
     Expired {
-        /// The end of the fresh time.
-        at: Instant,
+        /// What is left of its lifetimes.
+        expiry: Expiry,
         /// The time of the verdict.
         now: Instant,
     },
@@ -127,10 +127,10 @@ impl Validity {
         }
     }
 
-    /// Returns the early end of the fresh time, and the time of the verdict.
-    pub(crate) fn expiry(self) -> Option<(Instant, Instant)> {
+    /// Returns the expiry, and the time of the verdict.
+    pub(crate) fn expiry(self) -> Option<(Expiry, Instant)> {
         match self {
-            Self::Expired { at, now } => Some((at, now)),
+            Self::Expired { expiry, now } => Some((expiry, now)),
             Self::Current | Self::Provisional(_) | Self::StandIn | Self::Removed | Self::AskStore => None,
         }
     }
@@ -222,12 +222,12 @@ pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, 
         (Use::InsteadOfError, _) if is_expired || tags.is_provisional() => Validity::StandIn,
         (_, None) => Validity::Current,
         (Use::NearHit, Some(_)) => Validity::AskStore,
-        (Use::Join(_, record), Some((at, now)))
-            if at <= now && !record.is_some_and(|record| expire(*record, at, now).is_usable()) =>
+        (Use::Join(_, record), Some((expiry, now)))
+            if expiry.at <= now && !record.is_some_and(|record| expire(*record, expiry, now).is_usable()) =>
         {
             Validity::Removed
         }
-        (_, Some((at, now))) => Validity::Expired { at, now },
+        (_, Some((expiry, now))) => Validity::Expired { expiry, now },
     }
 }
 
@@ -263,7 +263,7 @@ fn judge_new(
     tags: &Tags,
     full: Lifetimes,
     windows: &Windows,
-    expiry: Option<(Instant, Instant)>,
+    expiry: Option<(Expiry, Instant)>,
     known: &Knowledge<'_, impl Fn() -> Instant>,
 ) -> Validity {
     // A job must not run again.
@@ -281,7 +281,7 @@ fn judge_new(
         recent = recent.or(writes.recent(began, windows.settle));
     }
     // Readers end the fresh time, but cannot count a stale window from before the record was stored.
-    if let Some((at, now)) = expiry {
+    if let Some((Expiry { at, .. }, now)) = expiry {
         limited = Lifetimes { stale: limited.stale.saturating_sub(now.since(at)), keep: full.total(), ..limited };
     }
 

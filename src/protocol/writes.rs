@@ -14,6 +14,6 @@ mod tests;
 #[cfg(feature = "redis")]
 pub use self::effects::DEFAULT_WINDOW;
 pub use self::{
-    effects::{GRACE, Write, WriteKind, Writes, derived_fresh_time, expire},
+    effects::{Expiry, GRACE, Write, WriteKind, Writes, derived_fresh_time, expire},
     history::History,
 };

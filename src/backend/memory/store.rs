@@ -27,7 +27,7 @@ use crate::{
         store::{Notices, Slot},
         time,
         validity::{Knowledge, Provenance, Subject, Use, judge},
-        writes::Writes,
+        writes::{Expiry, Writes},
     },
 };
 
@@ -301,8 +301,8 @@ impl Store {
         }
     }
 
-    /// Ends the flight of a key. Its record is removed, unless it expires at `expiry`.
-    fn invalidate(&mut self, key: &Key, expiry: Option<time::Instant<time::Store>>) {
+    /// Ends the flight of a key. Its record is removed, unless there is an `expiry`.
+    fn invalidate(&mut self, key: &Key, expiry: Option<Expiry>) {
         let now = self.now();
         let Some(entry) = self.entries.get_mut(key) else { return };
         let notices = match expiry {
@@ -319,7 +319,7 @@ impl Store {
     }
 
     /// Invalidates all variants in the order of their keys, so that a simulation with one seed always does the same.
-    pub(super) fn invalidate_variants(&mut self, primary: &Key, expiry: Option<time::Instant<time::Store>>) {
+    pub(super) fn invalidate_variants(&mut self, primary: &Key, expiry: Option<Expiry>) {
         let mut variants = self.families.get(&primary.digest()).cloned().unwrap_or_default();
         variants.sort_unstable_by(|one, other| one.canonical().cmp(other.canonical()));
         for variant in &variants {
@@ -376,9 +376,9 @@ impl Entry {
                 report_overflow(purges, &self.tags);
             }
             self.remove_record();
-        } else if let Some((at, now)) = validity.expiry() {
+        } else if let Some((expiry, now)) = validity.expiry() {
             self.tags.set_provisional();
-            self.slot.shorten(now, at);
+            self.slot.shorten(now, expiry);
         }
     }
 

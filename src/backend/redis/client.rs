@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     backend::{
-        BackendError, Begin, Begun, ErrorKind, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed,
-        Tag, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
+        BackendError, Begin, Begun, ErrorKind, Fence, Found, Lifetimes, Owner, ProcessState, PurgeNumber, Reason,
+        Record, Renewed, Tag, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
     },
     key::Key,
 };
@@ -82,7 +82,7 @@ impl Client {
             match checked {
                 Ok(Some(fence)) => verdict.purged = fence,
                 Ok(None) => match Self::misfit(&begun, &begin) {
-                    // The script has not known the fresh time, unless this is the record that it was told about.
+                    // The script has not known the lifetimes, unless this is the record that it was told about.
                     Some(expired) if expired.0 != verdict.expired.0 => verdict.expired = expired,
                     _ => return Ok(begun),
                 },
@@ -123,14 +123,14 @@ impl Client {
     /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
     async fn judge(&self, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
         let validity = self.purges.judge(found, arrived).await?;
-        if let Some((at, now)) = validity.expiry() {
-            found.expire(at, now);
+        if let Some((expiry, now)) = validity.expiry() {
+            found.expire(expiry, now);
         }
         Ok(validity.is_kept())
     }
 
-    /// Returns the fence and the fresh time of the record in a reply, if the reply no longer fits it after an expiry.
-    fn misfit(begun: &Begun, begin: &Begin) -> Option<(Fence, Duration)> {
+    /// Returns the fence and the lifetimes of the record in a reply, if the reply no longer fits it after an expiry.
+    fn misfit(begun: &Begun, begin: &Begin) -> Option<(Fence, Lifetimes)> {
         let is_hit = matches!(begun, Begun::Hit(_));
         let is_lead = matches!(begun, Begun::Lead { .. });
         let (Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. }) = begun else {
@@ -143,7 +143,7 @@ impl Client {
         } else {
             is_lead || found.is_usable()
         };
-        (!fits).then_some((found.fence, found.lifetimes.fresh))
+        (!fits).then_some((found.fence, found.lifetimes))
     }
 
     pub(super) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {

@@ -335,8 +335,8 @@ pub(super) struct Verdict {
     pub(super) purged: Fence,
     /// So is any record whose work began before this purge.
     pub(super) purged_before: PurgeNumber,
-    /// The record with this fence has expired, and was fresh for this long.
-    pub(super) expired: (Fence, Duration),
+    /// The record with this fence has expired, and has these lifetimes left.
+    pub(super) expired: (Fence, Lifetimes),
 }
 
 /// The script that stores a record.
@@ -372,8 +372,8 @@ impl Server {
         let purged = digits(verdict.purged.0);
         let purged_before = digits(verdict.purged_before.0);
         let expired = digits(verdict.expired.0.0);
-        let fresh: Cow<'_, str> =
-            if expired == "0" { "0".into() } else { verdict.expired.1.as_millis().to_string().into() };
+        let [fresh, stale] = [verdict.expired.1.fresh, verdict.expired.1.stale]
+            .map(|time| digits(time.as_millis().try_into().unwrap_or(u64::MAX)));
 
         let purges = &self.local.purges;
         let mut read = begin.expects_record.then(|| purges.read_with(&name));
@@ -388,7 +388,7 @@ impl Server {
             let inbox = hex(&self.subscription.inbox().await?.0);
             // A record that cannot be used, such as one of another key, would be found again and again.
             let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
-            let args: [&[u8]; 13] = [
+            let args: [&[u8]; 14] = [
                 owner.as_bytes(),
                 inbox.as_bytes(),
                 lease.as_bytes(),
@@ -402,6 +402,7 @@ impl Server {
                 ignore_record,
                 expired.as_bytes(),
                 fresh.as_bytes(),
+                stale.as_bytes(),
             ];
             let zeros = args.iter().rev().take_while(|arg| **arg == b"0").count();
             let args = &args[..args.len() - zeros];
@@ -439,8 +440,8 @@ impl Server {
             // The record can be replaced between the script and the read. Its fence shows that.
             let kind = number(&reply, 0)?;
             let found = |seen: SeenRecord| match verdict.expired {
-                (fence, fresh) if fence == seen.fence => {
-                    self.expired(key, body, &seen).map(|found| found.expired_at(fresh))
+                (fence, left) if fence == seen.fence => {
+                    self.expired(key, body, &seen).map(|found| found.expired_with(left))
                 }
                 _ if kind == EXPIRED => self.expired(key, body, &seen),
                 _ => self.remember(key, body, &seen, sent),

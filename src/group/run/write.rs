@@ -13,6 +13,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::Group;
 use crate::{
     backend::{BackendError, Lifetimes, ProcessState, Purge, Record, Tag, Write, WriteKind},
+    engine::Doubted,
     group::key::GroupKey,
     key::Key,
     monitor::invalidation,
@@ -45,25 +46,47 @@ impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
         config.options.write(if config.write_kind.removes() { WriteKind::Accepted } else { config.write_kind })
     }
 
-    /// Invalidates the keys. It does not wait for a backend on which a nested write has just `timed_out`.
+    /// Invalidates the keys after the result of the write. It does not wait for a backend on which a nested write has just `timed_out`.
     ///
-    /// Returns whether there were keys, and the store has acknowledged all of them.
-    async fn committed(mut self, mut timed_out: Vec<ProcessState>) -> bool {
+    /// Returns whether it has sent invalidations, and the store has acknowledged all of them.
+    async fn end(mut self, is_ok: bool, mut timed_out: Vec<ProcessState>) -> bool {
         let engine = &self.group.engine;
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
-        let keys = mem::take(&mut self.keys);
-        (0..self.count).for_each(|_| invalidation("application"));
         let mut is_acknowledged = false;
-        if !keys.is_empty() {
-            match engine.write_all(&keys, self.after_commit(), has_budget).await {
-                Some(is_delivered) => is_acknowledged = is_delivered,
-                None => timed_out.push(engine.process_state().clone()),
+        if is_ok {
+            let keys = mem::take(&mut self.keys);
+            (0..self.count).for_each(|_| invalidation("application"));
+            if !keys.is_empty() {
+                match engine.write_all(&keys, self.after_commit(), has_budget).await {
+                    Some(is_delivered) => is_acknowledged = is_delivered,
+                    None => timed_out.push(engine.process_state().clone()),
+                }
+            }
+        } else {
+            let expiry = self.doubt(&Handle::current());
+            match if has_budget { expiry.await } else { Some(false) } {
+                Some(true) => is_acknowledged = true,
+                Some(false) => timed_out.push(engine.process_state().clone()),
+                None => {}
             }
         }
 
         let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
         is_acknowledged
+    }
+
+    fn doubt(&mut self, runtime: &Handle) -> impl Future<Output = Option<bool>> + use<T> {
+        let Group { engine, config, .. } = self.group;
+        (0..self.count).for_each(|_| invalidation("unknown_outcome"));
+        let keys = mem::take(&mut self.keys);
+        if self.has_committed {
+            let _entered = runtime.enter();
+            keys.iter().for_each(|key| drop(engine.write(key, self.after_commit())));
+        }
+
+        let values: Vec<_> = keys.into_iter().map(|key| Doubted::Value(key, config.options.settle)).collect();
+        engine.expect_late_commit(values, !config.write_kind.removes(), runtime)
     }
 }
 
@@ -72,14 +95,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for OpenWrite<'_, T> {
         if !self.keys.is_empty()
             && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
         {
-            (0..self.count).for_each(|_| invalidation("unknown_outcome"));
-            let _entered = runtime.enter();
-            for key in mem::take(&mut self.keys) {
-                if self.has_committed {
-                    drop(self.group.engine.write(&key, self.after_commit()));
-                }
-                self.group.engine.expect_late_commit(key, self.group.config.options.settle, &runtime);
-            }
+            drop(self.doubt(&runtime));
         }
     }
 }
@@ -117,9 +133,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
     ///
     /// **After an `Err`, a panic or a cancellation**, the database may still commit, for example once it gets a row lock. The value
-    /// therefore expires within a second, and again at doubling intervals. A commit that is up to a minute late shows after at most twice
-    /// its delay plus 2 s, apart from stale windows. This covers 10 000 keys per backend handle; further keys expire only once, with a
-    /// warning in the log. The backend's `drain` sends one more invalidation per key, and does not wait for the rest.
+    /// therefore [expires immediately, and again at doubling intervals](crate::docs::invalidation#writes-of-unknown-outcome).
     ///
     /// Both apply in every [mode](Self::mode), and to [other versions](Self::also_invalidate_versions). Do not use the key of a
     /// [job](Self::run_strict), because each invalidation lets it run again. A custom backend always deletes the value, and caches new ones for their whole TTL.
@@ -217,8 +231,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             .await;
 
             let state = self.engine.process_state();
-            if result.is_ok() && open.committed(timed_out).await && !state.near_cache_lag.is_zero() {
-                report_commit();
+            if open.end(result.is_ok(), timed_out).await && !state.near_cache_lag.is_zero() {
+                if result.is_ok() {
+                    report_commit();
+                }
                 state.wait_for_near_caches().await;
             }
             result

@@ -51,7 +51,7 @@ impl StoredValue<StoredResponse> {
             Use::InsteadOfQueue => {
                 let chosen = self.value.directives().stale_if_error.unwrap_or_default();
                 // After a soft purge during the work, the window has begun before the response was stored.
-                let expired_for = validity.expiry().map_or(Duration::ZERO, |(at, now)| now.since(at));
+                let expired_for = validity.expiry().map_or(Duration::ZERO, |(expiry, now)| now.since(expiry.at));
                 let spent = expired_for.saturating_sub(self.stored_at.elapsed());
                 declared.stale_if_error.min(chosen.max(context.config.cache.stale_if_error).saturating_sub(spent))
             }

@@ -28,8 +28,25 @@ pub enum WriteKind {
     Accepted = 2,
     /// Ends their fresh time.
     Expired = 3,
-    /// Ends their fresh time after [`GRACE`]. It may have changed nothing.
+    /// Ends their stale window, and after [`GRACE`] their fresh time. It may have changed nothing.
     Unknown = 4,
+}
+
+/// What the writes that do not remove a result have done to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The end of its fresh time.
+    pub at: Instant,
+    /// Whether it may still be served while it is refreshed. It replaces errors in any case.
+    pub keeps_stale: bool,
+}
+
+impl Expiry {
+    /// Returns the effect of both.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self { at: self.at.min(other.at), keeps_stale: self.keeps_stale && other.keeps_stale }
+    }
 }
 
 impl WriteKind {
@@ -44,9 +61,13 @@ impl WriteKind {
         matches!(self, Self::Removed | Self::Accepted)
     }
 
-    /// Returns when the older results expire after a write `at` this time, unless it removes them.
-    pub fn expiry(self, at: Instant) -> Option<Instant> {
-        (!self.removes()).then(|| if self == Self::Unknown { at.after(GRACE) } else { at })
+    /// Returns how the older results expire after a write `at` this time, unless it removes them.
+    pub fn expiry(self, at: Instant) -> Option<Expiry> {
+        match self {
+            Self::Removed | Self::Accepted => None,
+            Self::Expired => Some(Expiry { at, keeps_stale: true }),
+            Self::Unknown => Some(Expiry { at: at.after(GRACE), keeps_stale: false }),
+        }
     }
 }
 
@@ -86,7 +107,7 @@ impl Default for Writes {
 }
 
 impl Writes {
-    fn last(&self, kind: WriteKind) -> Option<Instant> {
+    pub(super) fn last(&self, kind: WriteKind) -> Option<Instant> {
         Some(self.last[kind as usize - 1]).filter(|at| *at > Instant::ZERO)
     }
 
@@ -156,12 +177,13 @@ pub fn derived_fresh_time(fresh: Duration, age: Duration) -> Duration {
     if age < fresh { distance } else { distance.min(GRACE) }
 }
 
-/// Returns a record as it is `now`, if its fresh time ends at `expiry`. Its stale window follows, and it is kept as long as before.
-pub fn expire(record: RecordInfo, expiry: Instant, now: Instant) -> RecordInfo {
+/// Returns a record as it is `now`, after an expiry. It is kept as long as before.
+pub fn expire(record: RecordInfo, expiry: Expiry, now: Instant) -> RecordInfo {
     let RecordInfo { fence, age, lifetimes } = record;
-    let fresh = age.saturating_add(expiry.since(now)).saturating_sub(now.since(expiry));
+    let fresh = age.saturating_add(expiry.at.since(now)).saturating_sub(now.since(expiry.at));
     // Without any lifetime, it would look like a result for waiting callers only, which replaces no error.
     let fresh = fresh.max(Duration::from_micros(1)).min(lifetimes.fresh);
-    let age = if expiry <= now { age.max(fresh) } else { age };
-    RecordInfo { fence, age, lifetimes: Lifetimes { fresh, stale: lifetimes.stale, keep: lifetimes.total() } }
+    let age = if expiry.at <= now { age.max(fresh) } else { age };
+    let stale = if expiry.keeps_stale { lifetimes.stale } else { Duration::ZERO };
+    RecordInfo { fence, age, lifetimes: Lifetimes { fresh, stale, keep: lifetimes.total() } }
 }

@@ -4,7 +4,7 @@
 //! which is exact. One that began within a span expires when it began, which is too early by the forgotten pause between two expiries.
 //! The pause that is shortest for its age is forgotten first, because a long and recent pause may contain the start of the work for a hot key.
 
-use super::effects::{GRACE, Instant, WriteKind, Writes};
+use super::effects::{Expiry, GRACE, Instant, WriteKind, Writes};
 
 /// The greatest number of spans for each kind of write. `write.lua` has the same value.
 const SPANS: usize = 8;
@@ -60,8 +60,8 @@ impl History {
         }
     }
 
-    /// Returns when a result expires whose work `began` then, if a later write expires it.
-    pub fn expiry(&self, began: Instant, now: Instant) -> Option<Instant> {
+    /// Returns how a result expires whose work `began` then, if a later write expires it.
+    pub fn expiry(&self, began: Instant, now: Instant) -> Option<Expiry> {
         let first_in = |spans: &[Span]| {
             let later = spans.iter().rev().take_while(|span| began < span.last);
             later.last().map(|span| span.first.max(began))
@@ -69,7 +69,8 @@ impl History {
         // The number of a purge can be ahead of the clock.
         let expired = first_in(&self.expired).map(|at| at.min(now));
         let unknown = first_in(&self.unknown).map(|at| at.after(GRACE));
-        unknown.into_iter().chain(expired).min()
+        let keeps_stale = self.writes.last(WriteKind::Unknown).is_none_or(|last| last <= began);
+        unknown.into_iter().chain(expired).min().map(|at| Expiry { at, keeps_stale })
     }
 }
 

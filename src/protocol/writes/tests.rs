@@ -70,7 +70,7 @@ fn failing_writes_expire_a_page_within_a_second_at_any_rate() {
                 history.note(WriteKind::Unknown, now, now);
                 unseen = unseen.or(Some(now));
             }
-            if history.expiry(began, now).map_or(fresh_until, |expiry| expiry.min(fresh_until)) <= now {
+            if history.expiry(began, now).map_or(fresh_until, |expiry| expiry.at.min(fresh_until)) <= now {
                 began = now;
                 fresh_until = now.after(history.writes().limit(now, Duration::ZERO, LONG).usable());
                 unseen = None;
@@ -104,7 +104,7 @@ proptest! {
 
         for began in times.iter().flat_map(|at| [at.before(MS / 2), *at]) {
             let first = times.iter().copied().filter(|at| began < *at).min();
-            let expiry = history.expiry(began, now);
+            let expiry = history.expiry(began, now).map(|expiry| expiry.at);
             prop_assert!((first.map(|_| began)..=first).contains(&expiry), "{began:?}: {expiry:?}, not {first:?}");
         }
     }
@@ -112,10 +112,27 @@ proptest! {
 
 #[test]
 fn expired_record_keeps_its_stale_window_and_its_total_lifetime() {
+    let soft = |at| Expiry { at, keeps_stale: true };
     let record = RecordInfo { fence: Fence(1), age: 5000 * MS, lifetimes: LONG };
-    let expired = expire(record, WRITTEN, WRITTEN.after(2000 * MS));
+    let expired = expire(record, soft(WRITTEN), WRITTEN.after(2000 * MS));
     assert_eq!(expired.lifetimes, Lifetimes { fresh: 3000 * MS, stale: HOUR, keep: 2 * HOUR });
 
-    assert!(expire(record, WRITTEN.after(MS), WRITTEN).is_fresh());
-    assert!(!expire(RecordInfo { age: Duration::ZERO, ..record }, WRITTEN, WRITTEN).is_fresh());
+    assert!(expire(record, soft(WRITTEN.after(MS)), WRITTEN).is_fresh());
+    assert!(!expire(RecordInfo { age: Duration::ZERO, ..record }, soft(WRITTEN), WRITTEN).is_fresh());
+}
+
+/// Fails if an earlier result may be served stale, even after a write that only continues a series, or if a later one may not.
+#[test]
+fn unknown_outcome_ends_the_stale_window_of_earlier_results() {
+    let at = |millis| WRITTEN.after(millis * MS);
+    let mut history = History::default();
+    for (kind, millis) in [(WriteKind::Unknown, 0), (WriteKind::Unknown, 500), (WriteKind::Expired, 900)] {
+        history.note(kind, at(millis), at(millis));
+    }
+
+    assert_eq!(history.expiry(at(600), at(900)), Some(Expiry { at: at(900), keeps_stale: true }));
+    let expiry = history.expiry(at(100), at(900)).unwrap();
+    let record = expire(RecordInfo { fence: Fence(1), age: 800 * MS, lifetimes: LONG }, expiry, at(900));
+    assert!(!record.is_usable());
+    assert_eq!(record.lifetimes.total(), 2 * HOUR);
 }

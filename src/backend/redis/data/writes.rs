@@ -7,7 +7,7 @@ use crate::{
     backend::Found,
     protocol::{
         time::{Instant, Store},
-        writes::{History, WriteKind, Writes},
+        writes::{Expiry, History, WriteKind, Writes},
     },
 };
 
@@ -53,6 +53,6 @@ pub(crate) fn expire(found: &mut Found, fields: &[Value], now: u64) {
     // The time of a write can equal the greatest fence that it expires.
     let began = Instant::from_micros(found.fence.0 - 1);
     // If the state was evicted, the record may have expired as soon as it was stored.
-    let expiry = history_in(fields).expiry(began, now).unwrap_or(Instant::ZERO);
+    let expiry = history_in(fields).expiry(began, now).unwrap_or(Expiry { at: Instant::ZERO, keeps_stale: true });
     found.expire(expiry, now);
 }

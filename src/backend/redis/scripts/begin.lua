@@ -19,6 +19,7 @@ local refreshed_fence = ARGV[10] -- of a fresh record that the caller refreshes 
 local ignores_record = ARGV[11] == '1' -- the caller cannot use the record: it has another key, or an unknown format
 local expired_fence = ARGV[12]   -- of a record that a write has expired
 local shortened_fresh = ARGV[13] -- the fresh time of that record (ms)
+local shortened_stale = ARGV[14] -- its stale window (ms)
 
 -- Most misses find neither a record nor a state, except that of a primary key whose other variants this replica has asked
 -- for. They take the lease as the end of this script does, but with fewer commands, and before any function is defined.
@@ -90,7 +91,7 @@ end
 local is_usable = record and record.fence > removed_up_to and not ignores_record and not is_purged
 if is_usable then
   if record.fence == tonumber(expired_fence) then
-    record.fresh = tonumber(shortened_fresh or 0)
+    record.fresh, record.stale = tonumber(shortened_fresh or 0), tonumber(shortened_stale or 0)
   elseif record.is_expired or record.fence <= epoch then
     -- The caller computes when the record has expired, as it does for an expiry by tag.
     local history = read_or_reset('HMGET', primary_key or state_key, LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS)
