@@ -24,7 +24,7 @@ use super::{
         grpc_key::CallKeys,
         header_kind::is_identity,
         identity::Partitioning,
-        methods::possible_methods,
+        methods::{has_method_field, possible_methods},
         probe::is_probe,
         sent_headers::SentHeaders,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Route {
     Bypass(BypassReason),
     /// To the inner service, with a permit.
     LimitedBypass(BypassReason),
-    /// To the inner service, and a successful response invalidates the URI, unless the check finds that it is a rejection.
+    /// To the inner service, and its response invalidates, unless the check finds that it is a rejection.
     Write(Option<ResponseCheck>),
     /// With others for the same key.
     Coalesce(Key, RequestConditions),
@@ -130,7 +130,9 @@ pub(crate) fn without_content(context: &Context, body_key: &BodyKey, head: &mut 
         return Route::NotCached;
     }
     match by_head(config, head, is_body_empty) {
-        Route::Write(_) if head.method == Method::POST && !is_grpc(&head.headers) => {
+        Route::Write(_)
+            if head.method == Method::POST && !is_grpc(&head.headers) && possible_methods(head).len() == 1 =>
+        {
             Route::Write(body_key.rejection_check())
         }
         route => route,
@@ -180,9 +182,8 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     let key = match content {
         // With an overridden method the request may change something. The scan ends at the first header that makes it bypass.
         _ if scan.is_err() && has_override(config, head) => Err(NoKey::Write),
-        _ if body_key.accepts_any_content() && head.uri.query().is_some() && possible_methods(head).len() > 1 => {
-            Err(NoKey::Write)
-        }
+        _ if head.uri.query().is_some() && possible_methods(head).len() > 1 => Err(NoKey::Write),
+        Some(content) if head.method == Method::POST && has_method_field(content) => Err(NoKey::Write),
         Some(content) => body_key.of(head, content),
         None if is_read_by_head(config, body_key, head) => Err(NoKey::Read),
         None => Err(NoKey::Unknown),
@@ -246,7 +247,7 @@ const MAX_END_DELAY: Duration = Duration::from_millis(100);
 /// for the first message of the server.
 const MAX_START_DELAY: Duration = Duration::from_millis(500);
 
-/// Returns whether a rule or `writes` names a gRPC call. A method that the layer coalesces is a read, even if a prefix covers it.
+/// Returns whether a gRPC call is a write. A method that the layer coalesces is a read, even if a prefix covers it.
 pub(crate) fn is_grpc_write(config: &Config, calls: &CallKeys, head: &Parts) -> bool {
     let has_rule = || config.family.rules().is_some_and(|rules| rules.matching(head).next().is_some());
     !calls.lists(head) && (has_rule() || config.is_listed_write(head))

@@ -26,3 +26,19 @@ pub(crate) fn possible_methods(head: &Parts) -> Vec<Method> {
     }
     methods
 }
+
+/// Returns whether a form or a JSON object has a field `_method` that names a writing method other than `POST`.
+pub(crate) fn has_method_field(content: &[u8]) -> bool {
+    const NAME: &[u8] = b"_method";
+
+    let starts =
+        content.iter().enumerate().filter(|(_, byte)| **byte == b'_').map(|(start, _)| content.split_at(start));
+    let fields = starts.filter(|(before, _)| matches!(before.last(), None | Some(b'&' | b'"')));
+    fields.filter_map(|(_, field)| field.strip_prefix(NAME)).any(|rest| {
+        let gap =
+            rest.iter().take_while(|byte| matches!(byte, b'"' | b'=' | b':') || byte.is_ascii_whitespace()).count();
+        let letters = rest[gap..].iter().take_while(|byte| byte.is_ascii_alphabetic());
+        let name: Vec<_> = letters.map(u8::to_ascii_uppercase).collect();
+        gap > 0 && Method::from_bytes(&name).is_ok_and(|method| method != Method::POST && is_unsafe(&method))
+    })
+}

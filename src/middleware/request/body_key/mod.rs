@@ -40,7 +40,9 @@ const DESCRIPTIONS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_L
 /// Set it with [`SingleflightLayer::body_key`](super::super::SingleflightLayer::body_key). The URI, the method and the headers
 /// that describe the body are always part of the key.
 ///
-/// A `POST` whose body is too large or arrives too slowly for a key counts as a write, except with [`digest`](Self::digest).
+/// A `POST` whose body is too large or arrives too slowly for a key counts as a write, except with [`digest`](Self::digest). With any key,
+/// so does one that overrides its method, with a header such as `X-HTTP-Method-Override`, or with `_method` in its query or in a body that
+/// the layer reads.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BodyKey {
@@ -86,7 +88,6 @@ impl BodyKey {
     /// Keys requests by their whole body, and treats all of them as read-only.
     ///
     /// A `POST` whose body is too large or too slow for a key bypasses the layer, and invalidates nothing, not even in an outer layer.
-    /// A `POST` of any size is a write if it overrides its method, as with `X-HTTP-Method-Override` or `?_method=DELETE`.
     pub fn digest() -> Self {
         Self::new(Kind::Digest)
     }
@@ -138,7 +139,7 @@ impl BodyKey {
     /// Keys [GraphQL] requests by their document, variables and `Accept` header. A request is read-only if all operations in its
     /// document are queries, and a batch is read-only if all its requests are.
     ///
-    /// A mutation invalidates its URI, and with it all queries sent there by `POST`. So does a request that cannot be classified,
+    /// A mutation is a write to its URI, and so invalidates at least all queries sent there by `POST`. So does a request that cannot be classified,
     /// such as a persisted query or a compressed request, unless its response has `errors` and no `data`. The
     /// [guide](crate::docs::keys#graphql) shows how to invalidate more selectively.
     ///
