@@ -16,13 +16,13 @@ use http::Extensions;
 const KNOWN_CRATES: [&str; 10] =
     ["axum", "axum_core", "h2", "hyper", "hyper_util", "reqwest", "tonic", "tower_http", "tracing", "tracing_core"];
 
-/// The beginnings of those types of theirs that describe a client, or hold content.
-const EXCEPTIONS: [&str; 7] = [
+/// The beginnings of those types of theirs that hold content.
+const CONTENT: [&str; 4] =
+    ["axum::extract::raw_", "axum::response::", "tonic::extensions::Extensions", "tonic::metadata::"];
+
+/// The same for the types that describe the connection of a client.
+const CONNECTION: [&str; 3] = [
     "axum::extract::connect_info::",
-    "axum::extract::raw_",
-    "axum::response::",
-    "tonic::extensions::Extensions",
-    "tonic::metadata::",
     // Only tonic itself can tell whether it contains a client certificate.
     "tonic::transport::server::conn::TlsConnectInfo",
     "tonic::transport::tls::",
@@ -51,8 +51,7 @@ impl KnownExtensions {
 
     #[inline]
     pub(crate) fn has_unknown(&self, extensions: &Extensions) -> bool {
-        let find = |name: &str| if self.contains(name) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
-        !*ARE_NAMES_READABLE || !extensions.is_empty() && for_each_name(extensions, find).is_break()
+        has_other_than(extensions, |name| self.contains(name))
     }
 
     /// Returns the names of the unknown types.
@@ -65,6 +64,19 @@ impl KnownExtensions {
     fn contains(&self, name: &str) -> bool {
         is_known(name) || self.declared.iter().any(|declared| **declared == *name)
     }
+}
+
+/// Returns whether outer middleware may have handed a transaction to a write.
+///
+/// Declarations do not count, because an application declares the type of its transaction to regain the hits of its reads.
+pub(crate) fn may_hold_transaction(extensions: &Extensions) -> bool {
+    has_other_than(extensions, |name| is_known(name) || CONNECTION.iter().any(|start| name.starts_with(start)))
+}
+
+#[inline]
+fn has_other_than(extensions: &Extensions, is_known: impl Fn(&str) -> bool) -> bool {
+    let find = |name: &str| if is_known(name) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+    !*ARE_NAMES_READABLE || !extensions.is_empty() && for_each_name(extensions, find).is_break()
 }
 
 /// Returns whether a text has the form in which the compiler names a type. Only primitive types have no path.
@@ -83,7 +95,8 @@ fn is_known(name: &str) -> bool {
 fn is_known_path(path: &str) -> bool {
     let is_of = |name: &&str| path.strip_prefix(name).is_some_and(|rest| rest.starts_with("::"));
     let is_lifetime = path.starts_with('\'');
-    is_lifetime || KNOWN_CRATES.iter().any(is_of) && !EXCEPTIONS.iter().any(|start| path.starts_with(start))
+    is_lifetime
+        || KNOWN_CRATES.iter().any(is_of) && !CONTENT.iter().chain(&CONNECTION).any(|start| path.starts_with(start))
 }
 
 /// Calls `visit` with each piece of the `Debug` output of a set, apart from its punctuation.

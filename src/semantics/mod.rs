@@ -24,3 +24,4 @@ pub(crate) mod tags;
 mod targeted;
 pub(crate) mod validators;
 pub(crate) mod vary;
+pub(crate) mod write_outcome;

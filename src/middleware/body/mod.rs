@@ -17,4 +17,3 @@ pub(super) mod storage;
 pub(super) mod tap;
 #[cfg(test)]
 pub(super) mod test_body;
-pub(super) mod upload;

@@ -4,20 +4,17 @@ use std::{
     collections::VecDeque,
     fmt, mem,
     pin::Pin,
-    task::{Context, Poll, Waker, ready},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
-use http::{Extensions, HeaderMap};
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use pin_project::pin_project;
 use tokio::task::coop::consume_budget;
 
-use super::{
-    frames::{at_least, within},
-    upload::{OpenUpload, Uploads},
-};
+use super::frames::{at_least, within};
 use crate::semantics::grpc::message::MessagePrefix;
 
 /// The request body that the inner service receives when the layer includes bodies in its keys, that is, with a
@@ -30,8 +27,6 @@ pub struct RequestBody<B: Body>(#[pin] Kind<B>);
 #[pin_project(project = KindProjection)]
 enum Kind<B: Body> {
     Untouched(#[pin] B),
-    /// Untouched, and reports how it ends.
-    Watched(#[pin] B, Option<OpenUpload>),
     Read(PartialBody<B>),
 }
 
@@ -149,15 +144,6 @@ impl<B: Body> RequestBody<B> {
         Self(Kind::Untouched(body))
     }
 
-    /// Returns the body of a gRPC call that the layer does not read. It reports its end to the [`Uploads`] of the call, if there are any.
-    pub(crate) fn of_call(body: B, extensions: &Extensions) -> Self {
-        match extensions.get::<Uploads>() {
-            // A stream has no length.
-            Some(uploads) if body.size_hint().exact().is_none() => Self(Kind::Watched(body, Some(uploads.open()))),
-            _ => Self::untouched(body),
-        }
-    }
-
     /// Returns a copy of a body that was read to its end.
     pub(crate) fn copy(&self) -> Option<Self> {
         let Kind::Read(PartialBody { chunks, tail: Tail::End }) = &self.0 else { return None };
@@ -204,15 +190,6 @@ impl<B: Body<Data = Bytes>> Body for RequestBody<B> {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let read = match self.project().0.project() {
             KindProjection::Untouched(body) => return body.poll_frame(cx),
-            KindProjection::Watched(mut body, upload) => {
-                let next = ready!(body.as_mut().poll_frame(cx));
-                match &next {
-                    Some(Ok(frame)) if frame.is_data() && !body.is_end_stream() => {}
-                    Some(Ok(_)) | None => *upload = None,
-                    Some(Err(_)) => upload.take().into_iter().for_each(OpenUpload::break_off),
-                }
-                return Poll::Ready(next);
-            }
             KindProjection::Read(read) => read,
         };
         if let Some(chunk) = read.chunks.pop_front() {
@@ -230,7 +207,7 @@ impl<B: Body<Data = Bytes>> Body for RequestBody<B> {
 
     fn is_end_stream(&self) -> bool {
         match &self.0 {
-            Kind::Untouched(body) | Kind::Watched(body, _) => body.is_end_stream(),
+            Kind::Untouched(body) => body.is_end_stream(),
             Kind::Read(PartialBody { chunks, tail }) => {
                 chunks.is_empty()
                     && match tail {
@@ -244,7 +221,7 @@ impl<B: Body<Data = Bytes>> Body for RequestBody<B> {
 
     fn size_hint(&self) -> SizeHint {
         let read = match &self.0 {
-            Kind::Untouched(body) | Kind::Watched(body, _) => return body.size_hint(),
+            Kind::Untouched(body) => return body.size_hint(),
             Kind::Read(read) => read,
         };
         let tail = match &read.tail {

@@ -37,6 +37,7 @@ pub(crate) struct Family {
 
 #[derive(Debug, Default)]
 struct Shared {
+    is_grpc: bool,
     members: Mutex<Vec<Weak<Member>>>,
     /// The rules of all members together.
     rules: RwLock<Rules>,
@@ -53,6 +54,8 @@ struct Member {
     keys: Keys,
     settle: Duration,
     rules: Arc<Rules>,
+    /// A write that no rule names invalidates all responses.
+    everything: bool,
     collections: bool,
     /// The gRPC methods that it shares.
     methods: Vec<MethodPattern>,
@@ -60,8 +63,9 @@ struct Member {
 
 impl Family {
     pub(crate) fn of(process: &ProcessState, name: &str, semantics: ResponseSemantics) -> Self {
-        let protocol = if matches!(semantics, ResponseSemantics::Grpc(_)) { "grpc" } else { "http" };
-        Self { shared: process.named(&format!("{protocol} {name}"), Arc::default), own: None }
+        let is_grpc = matches!(semantics, ResponseSemantics::Grpc(_));
+        let name = format!("{} {name}", if is_grpc { "grpc" } else { "http" });
+        Self { shared: process.named(&name, || Arc::new(Shared { is_grpc, ..Shared::default() })), own: None }
     }
 
     /// Tells the other layers the current settings of this one.
@@ -71,11 +75,14 @@ impl Family {
         methods: &[MethodPattern],
         settle: Duration,
         invalidation: &Invalidation,
+        everything: bool,
     ) {
         let own = self.own.as_deref();
         let collections = invalidation.collections;
-        let has_same_rules =
-            own.is_some_and(|own| Arc::ptr_eq(&own.rules, &invalidation.rules) && own.collections == collections);
+        let has_same_rules = own.is_some_and(|own| {
+            Arc::ptr_eq(&own.rules, &invalidation.rules)
+                && (own.everything, own.collections) == (everything, collections)
+        });
         let has_same_keys =
             own.is_some_and(|own| own.keys.is_same(keys) && own.methods == methods && own.settle == settle);
         if has_same_rules && has_same_keys {
@@ -83,7 +90,7 @@ impl Family {
         }
 
         let rules = Arc::clone(&invalidation.rules);
-        let member = Member { keys: keys.clone(), settle, rules, collections, methods: methods.to_vec() };
+        let member = Member { keys: keys.clone(), settle, rules, everything, collections, methods: methods.to_vec() };
         let member = Arc::downgrade(self.own.insert(Arc::new(member)));
 
         let mut members = lock(&self.shared.members);
@@ -151,12 +158,15 @@ impl Family {
 impl Shared {
     fn merge_rules(&self, mut members: Vec<Arc<Member>>) {
         self.has_collections.store(members.iter().any(|member| member.collections), Ordering::Relaxed);
+        let everything = members.iter().any(|member| member.everything);
 
         members.sort_by_key(|member| Arc::as_ptr(&member.rules));
         members.dedup_by_key(|member| Arc::as_ptr(&member.rules));
         let mut merged = Rules::default();
         merged.spans_routers = members.len() > 1;
         members.iter().for_each(|member| merged.include(&member.rules));
+        merged.has_default_writes = everything && self.is_grpc && merged.is_empty();
+        merged.everything = everything && !self.is_grpc;
 
         lock(&self.survey).restart(&merged);
         let has_rules = !merged.is_empty();

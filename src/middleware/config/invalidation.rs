@@ -7,35 +7,33 @@ use http::{Uri, request::Parts};
 use super::{rule::Rule, rules::Rules};
 use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 
-/// Configures which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates.
+/// Configures which cached responses a `POST`, `PUT`, `PATCH` or `DELETE` invalidates, on all replicas.
 ///
-/// By default, a write invalidates its own URI on all replicas. It also invalidates the `Location` of a 201 and the
-/// `Content-Location` of a 2xx, if they are on the same host. Only a 2xx, a 3xx (RFC 9111 §4.4) or Inertia's redirect with a 409
-/// removes them, and no dry run with `Precognition-Success: true`.
-/// Any other `Location` loses only a cached redirect, 404 or 410. `MOVE` and `COPY` also invalidate their `Destination`. A write that
-/// streams its response invalidates again when the body ends.
-///
-/// Lists and other related pages stay as they are until you add [`everything`](Self::everything), a [`route`](Self::route), or
-/// [`PurgeTags`](crate::PurgeTags): see the [guide](crate::docs::invalidation).
-///
-/// If the response to the write lists [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875),
-/// the responses with those tags are purged too, provided they have the same host and layer name.
-///
-/// After a 5xx, a 408, an error, a panic or a cancellation, the outcome of the write is unknown. The same responses then
-/// [expire after a second](crate::docs::invalidation#writes-of-unknown-outcome), and still replace errors.
+/// By default, a write invalidates [`everything`](Self::everything), unless a [`route`](Self::route) or [`PurgeTags`](crate::PurgeTags) name
+/// fewer pages. With [`outgoing`](crate::SingleflightLayer::outgoing), [`http_caching`](crate::SingleflightLayer::http_caching) or a custom
+/// backend, the default is [`own_uri`](Self::own_uri).
 ///
 /// ```
 /// # use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
 /// let invalidation = Invalidation::new()
-///     .everything() // a write without a rule invalidates all responses of this layer
 ///     .route("PUT /items/{id}", ["/items", "/items/{id}"])
 ///     .route("/login", []); // changes no page
 /// let layer = SingleflightLayer::new(Memory::new(), "items").invalidation(invalidation);
 /// ```
+///
+/// In any case, a write invalidates its own URI, and on the same host the `Location` of a 201, the `Content-Location` of a 2xx, and the
+/// `Destination` of `MOVE` and `COPY`. Any other `Location` loses only a cached redirect, 404 or 410. The
+/// [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875) are purged too, for the same host and
+/// layer name.
+///
+/// The guide says [which responses count as a success](crate::docs::invalidation#which-writes-count), and what follows a
+/// [write of unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome).
 #[derive(Clone)]
 #[must_use]
 pub struct Invalidation {
     pub(crate) is_enabled: bool,
+    /// Whether a write without a rule invalidates all responses. `None` leaves that to the other settings of the layer.
+    pub(crate) everything: Option<bool>,
     pub(crate) collections: bool,
     pub(crate) expires: bool,
     pub(crate) rules: Arc<Rules>,
@@ -47,7 +45,14 @@ type Also = dyn Fn(&Parts) -> Vec<Uri> + Send + Sync;
 
 impl Default for Invalidation {
     fn default() -> Self {
-        Self { is_enabled: true, collections: false, expires: false, rules: Arc::default(), also: None }
+        Self {
+            is_enabled: true,
+            everything: None,
+            collections: false,
+            expires: false,
+            rules: Arc::default(),
+            also: None,
+        }
     }
 }
 
@@ -62,26 +67,40 @@ impl Invalidation {
         Self { is_enabled: false, ..Self::default() }
     }
 
-    /// Makes a successful write without a rule invalidate all responses of the layers with this name, on all hosts.
+    /// Makes a write without a rule invalidate all responses of the layers with this name, on all hosts. That is the usual default.
     ///
     /// A write has a rule if a [`route`](Self::route) names it, or if it returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
-    /// locks are not affected. Responses stay cached only between two such writes, so this alone suits services with few of them.
+    /// locks are not affected. Responses stay cached only between two such writes, so give frequent ones a rule.
     /// Every response gets a tag, so on Redis Cluster a hit needs a second round trip. Any client who can make such a write succeed, even
     /// a login, can empty the cache.
     ///
     /// # Panics
     ///
     /// If called on [`none`](Self::none).
-    pub fn everything(mut self) -> Self {
+    pub fn everything(self) -> Self {
         assert!(self.is_enabled, "`Invalidation::none` disables `everything`: use `Invalidation::new`");
-        Arc::make_mut(&mut self.rules).everything = true;
-        self
+        Self { everything: Some(true), ..self }
+    }
+
+    /// Makes a write without a rule invalidate only its own URI, as in an HTTP cache (RFC 9111 §4.4). This replaces
+    /// [`everything`](Self::everything).
+    ///
+    /// **Lists, other queries and related pages then stay outdated until their TTL ends**, unless a rule or a tag names them. A write
+    /// that ends without a response has no [`PurgeTags`](crate::PurgeTags), so it misses the pages of its tags.
+    ///
+    /// # Panics
+    ///
+    /// If called on [`none`](Self::none).
+    pub fn own_uri(self) -> Self {
+        assert!(self.is_enabled, "`Invalidation::none` disables `own_uri`: use `Invalidation::new`");
+        Self { everything: Some(false), ..self }
     }
 
     /// Adds a rule: a successful write to the route `write` invalidates the routes in `reads`, with any host, query, variant and user.
     ///
     /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
-    /// value of the write's parameter with the same name, and matches any value if there is none. Paths are compared after
+    /// value of the write's parameter with the same name, if both follow the same literal segment or both are the first segment.
+    /// Otherwise it matches any value, because the `{id}` of `/tasks/{id}` is not that of `/users/{id}`. Paths are compared after
     /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply, including
     /// those on other clones of the layer.
     ///
@@ -133,7 +152,7 @@ impl Invalidation {
     /// Applies a settings file, which must not cause a panic.
     pub(crate) fn with_settings(mut self, everything: Option<bool>, mut rules: impl Iterator<Item = Rule>) -> Self {
         if self.is_enabled {
-            Arc::make_mut(&mut self.rules).everything = everything.unwrap_or(self.rules.everything);
+            self.everything = everything.or(self.everything);
             return rules.fold(self, Self::rule);
         }
         if everything == Some(true) || self.expires || rules.next().is_some() {
@@ -144,7 +163,7 @@ impl Invalidation {
 
     /// Returns whether the application has said what its writes change, other than by rules.
     pub(crate) fn is_customized(&self) -> bool {
-        self.also.is_some() || self.collections
+        self.also.is_some() || self.collections || self.everything.is_some()
     }
 
     /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.

@@ -13,11 +13,14 @@ pub(super) mod verify;
 
 use std::sync::Arc;
 
-use http::{HeaderMap, StatusCode, request};
+use http::{HeaderMap, Method, StatusCode, request};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::{family::Family, invalidation::Invalidation, scope::Scope, tags::TagConfig, verify::VerifiedShare};
+use self::{
+    family::Family, invalidation::Invalidation, rule_pattern::RulePattern, scope::Scope, tags::TagConfig,
+    verify::VerifiedShare,
+};
 use super::{
     limits::Limits,
     outcome::BypassReason,
@@ -28,10 +31,10 @@ use super::{
     },
 };
 use crate::{
-    backend::Tag,
+    backend::{Purge, Tag},
     engine::{Call, CallKind, Limiter, Rollout},
     key::Key,
-    semantics::cache_control::ResponseDirectives,
+    semantics::{cache_control::ResponseDirectives, grpc::message::is_grpc},
 };
 
 /// The settings of a layer, by topic.
@@ -47,6 +50,8 @@ pub(crate) struct Config {
     /// Reads that bypass take permits too.
     pub(super) limit_bypassed: bool,
     pub(super) invalidation: Invalidation,
+    /// The backend is `Redis` or `Memory`. A custom one may be unable to purge.
+    pub(super) has_builtin_backend: bool,
     pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -81,6 +86,7 @@ impl Config {
             limiter: None,
             limit_bypassed: false,
             invalidation: Invalidation::default(),
+            has_builtin_backend: false,
             family: Family::default(),
             semantics,
             methods: Vec::new(),
@@ -130,6 +136,14 @@ impl Config {
             }
     }
 
+    /// Returns whether a write that nothing names invalidates all responses.
+    ///
+    /// By default it does, except where the layer stands for an HTTP cache or before another service, whose writes it never sees all.
+    pub(super) fn invalidates_everything(&self) -> bool {
+        let by_default = self.has_builtin_backend && !self.keys.is_outgoing && self.cache.http.is_none();
+        self.invalidation.is_enabled && self.invalidation.everything.unwrap_or(by_default)
+    }
+
     /// Gives the key of a read the tags with which the rules of its family purge its response.
     pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
         match self.family.rules() {
@@ -155,7 +169,7 @@ impl Config {
 
         let own = &*self.invalidation.rules;
         let lacks_rule = match self.semantics {
-            ResponseSemantics::Http => own.everything && !own.names(head),
+            ResponseSemantics::Http => self.invalidates_everything() && !own.names(head),
             ResponseSemantics::Grpc(_) => {
                 let declaring = if own.lists_write(head) { own } else { &rules };
                 is_listed_write && own.matching(head).chain(declaring.matching(head)).next().is_none()
@@ -167,11 +181,24 @@ impl Config {
         tags
     }
 
-    /// Returns whether some layer of the family has the gRPC method of a call in `writes`, and none shares it.
+    /// Returns whether some layer of the family has the gRPC method of a call in `writes`, or it is a write by default, and none shares it.
     pub(super) fn is_listed_write(&self, head: &request::Parts) -> bool {
         // Two statements, because an update locks the members before the rules.
         let is_listed = self.family.rules().is_some_and(|rules| rules.lists_write(head));
-        is_listed && !self.family.shares_method(head)
+        is_listed && !self.family.shares_method(head) || self.is_default_write(head)
+    }
+
+    /// Returns whether a gRPC call is a write only because the family names none, and does not share its method.
+    pub(super) fn is_default_write(&self, head: &request::Parts) -> bool {
+        let has_default_writes = self.family.rules().is_some_and(|rules| rules.has_default_writes);
+        let path = head.uri.path();
+        has_default_writes
+            && self.invalidates_everything()
+            && head.method == Method::POST
+            && is_grpc(&head.headers)
+            && !path.starts_with("/grpc.health.")
+            && !path.starts_with("/grpc.reflection.")
+            && !self.family.shares_method(head)
     }
 
     /// Like [`tags_of_write`](Self::tags_of_write), for a write that has passed neither a router nor a particular clone.
@@ -192,15 +219,29 @@ impl Config {
         Some(tags)
     }
 
-    /// Returns the tags of all responses for a path, or `None` if the layers do not track it.
-    pub(super) fn tags_of_path(&self, path: &str) -> Option<Vec<Tag>> {
-        let rules = self.family.rules()?;
-        self.family.paths_of(path).into_iter().find_map(|paths| rules.of_path(&self.keys.layer, paths))
+    /// Returns a purge of at least all responses for a path or a pattern, or `None` for a path that the layers do not track.
+    pub(super) fn purge_of_path(&self, path: &str) -> Option<Purge> {
+        let layer = &self.keys.layer;
+        let rules = self.family.rules();
+        let tag = match RulePattern::of_route(path) {
+            Ok(RulePattern { written, .. }) if written.names().next().is_some() => {
+                let tag = rules.and_then(|rules| rules.of_pattern(layer, &written));
+                return Some(tag.map_or(Purge::All, |tag| Purge::Tags(vec![tag])));
+            }
+            Ok(_) => None,
+            // It may be a pattern of another router, such as `/boards/*`.
+            Err(_) => rules.as_ref()?.of_everything(layer),
+        };
+
+        let rules = rules?;
+        let of_path = || self.family.paths_of(path).into_iter().find_map(|paths| rules.of_path(layer, paths));
+        tag.map(|tag| vec![tag]).or_else(of_path).map(Purge::Tags)
     }
 
     /// Must follow each change of the settings.
     pub(super) fn update_family(&mut self) {
-        self.family.update(&self.keys, &self.methods, self.limits.options.settle, &self.invalidation);
+        let everything = self.invalidates_everything();
+        self.family.update(&self.keys, &self.methods, self.limits.options.settle, &self.invalidation, everything);
     }
 
     /// Copies the head of a request, if the tags of its response depend on it.

@@ -5,7 +5,11 @@ use std::{error::Error, fmt, str::FromStr};
 use http::Method;
 
 use super::rule_pattern::RulePattern;
-use crate::middleware::request::{classify::is_unsafe, grpc_key::MethodPattern, route_pattern::Parameters};
+use crate::middleware::request::{
+    classify::is_unsafe,
+    grpc_key::MethodPattern,
+    route_pattern::{Parameters, RoutePattern},
+};
 
 /// A rule that names the routes which a write invalidates, for [`Invalidation::rule`](crate::Invalidation::rule).
 ///
@@ -64,6 +68,12 @@ impl Rule {
 
     pub(super) fn has_method(&self, method: &Method) -> bool {
         self.method.as_ref().is_none_or(|own| own == method)
+    }
+
+    /// Returns whether a parameter of a target takes its value from the write. Patterns are pasted from the router, where the `{id}` of
+    /// `/tasks/{id}` is not that of `/users/{id}`.
+    pub(super) fn binds(&self, target: &RoutePattern, name: &str) -> bool {
+        self.write.written.anchor_of(name).is_some_and(|anchor| target.anchor_of(name) == Some(anchor))
     }
 
     /// Returns the parameters of a write to a normalized path, or `None` if the rule does not apply to it.

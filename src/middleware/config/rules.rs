@@ -15,10 +15,12 @@ use crate::{
     middleware::request::{
         grpc_key::MethodPattern,
         methods::possible_methods,
+        outline::{for_each_outline, outline_of},
         paths::Paths,
         route_name::whole_route,
         route_pattern::{ENCODED_SLASH, RoutePattern, normalized},
     },
+    semantics::grpc::message::is_grpc,
 };
 
 /// The name of the tag that all responses of a layer have. No path is like it.
@@ -30,8 +32,10 @@ const ALL_REPLIES: &[u8] = b"all replies";
 /// The rules of a layer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
-    /// A write without a rule outdates all responses.
+    /// Only in the rules of a whole family: an HTTP write without a rule may invalidate all responses.
     pub(crate) everything: bool,
+    /// Only in the rules of a whole family: no layer names a gRPC write, so any method that none shares may be one.
+    pub(super) has_default_writes: bool,
     /// The gRPC methods that invalidate all replies unless they have a rule.
     writes: Vec<MethodPattern>,
     /// The rules come from different layers, so one may be relative to a nested router that the layer of its target does not see.
@@ -52,7 +56,7 @@ struct Target {
 impl Rules {
     pub(crate) fn add(&mut self, rule: Rule) {
         for read in rule.reads.iter().flat_map(RulePattern::readings) {
-            let bound = read.names().filter(|name| rule.write.written.names().any(|supplied| supplied == *name));
+            let bound = read.names().filter(|name| rule.binds(read, name));
             let target = Target { pattern: read.clone(), bound: bound.map(str::to_owned).collect() };
             if !self.targets.contains(&target) {
                 self.targets.push(target);
@@ -69,7 +73,6 @@ impl Rules {
 
     /// Adds the rules of another layer.
     pub(super) fn include(&mut self, other: &Self) {
-        self.everything |= other.everything;
         other.writes.iter().for_each(|method| self.add_write(method));
         for rule in &other.rules {
             let is_same =
@@ -85,7 +88,7 @@ impl Rules {
     }
 
     fn tags_all_responses(&self) -> bool {
-        self.everything || !self.writes.is_empty()
+        self.everything || self.has_default_writes || !self.writes.is_empty()
     }
 
     /// Returns whether a gRPC call matches `writes`.
@@ -171,9 +174,10 @@ impl Rules {
             for rule in &self.rules {
                 let Some(parameters) = rule.covers(method, &path) else { continue };
                 let tags = tags.get_or_insert_default();
-                for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
-                    for read in rule.reads.iter().flat_map(RulePattern::readings) {
-                        tags.extend(read.spellings(prefix, &parameters).iter().map(|path| tag(layer, path)));
+                for read in rule.reads.iter().flat_map(RulePattern::readings) {
+                    let bound: Vec<_> = parameters.iter().copied().filter(|(name, _)| rule.binds(read, name)).collect();
+                    for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
+                        tags.extend(read.spellings(prefix, &bound).iter().map(|path| tag(layer, path)));
                     }
                 }
             }
@@ -196,20 +200,37 @@ impl Rules {
         (self.tags_all_responses() || !of_targets.is_empty())
             .then(|| vec![tag(layer, path), tag(layer, &[path, b"/"].concat())])
     }
+
+    /// Returns a tag that all responses for a pattern have, if there is one.
+    pub(super) fn of_pattern(&self, layer: &str, pattern: &RoutePattern) -> Option<Tag> {
+        let is_target = || self.targets.iter().any(|target| target.pattern.shape() == pattern.shape());
+        match outline_of(pattern) {
+            Some(outline) if self.tags_all_responses() || is_target() => Some(tag(layer, &outline)),
+            _ => self.of_everything(layer),
+        }
+    }
 }
 
-/// Adds the tag of a target for the whole route to a key that has tags, so that a rule which this process lacks finds the response.
+/// Adds the tags of the route and of the outlines to a key that has tags. A pattern, or a rule that this process lacks, finds the response
+/// by them.
 ///
-/// Only misses call this. A hit finds the tag in its record.
+/// Only misses call this. A hit finds the tags in its record.
 pub(crate) fn tag_route(layer: &str, head: &Parts, key: Key) -> Key {
-    // Without parameters, the route has the tag of its path.
-    let route = whole_route(head).filter(|route| !key.tags().is_empty() && route.contains('{'));
-    let Some(route) = route.and_then(RoutePattern::of_route) else { return key };
-
-    let Tag(tag) = target_tag(layer, b"", &route, &[]);
-    let Err(index) = key.tags().binary_search(&tag) else { return key };
+    if key.tags().is_empty() {
+        return key;
+    }
     let mut tags = key.tags().to_vec();
-    tags.insert(index, tag);
+    // Without parameters, the route has the tag of its path.
+    let route = whole_route(head).filter(|route| route.contains('{')).and_then(RoutePattern::of_route);
+    tags.extend(route.map(|route| target_tag(layer, b"", &route, &[]).0));
+    if !is_grpc(&head.headers) {
+        for path in Paths::of(head).normalized() {
+            for_each_outline(&path, |outline| tags.push(tag(layer, outline).0));
+        }
+    }
+
+    tags.sort_unstable();
+    tags.dedup();
     key.with_tags(tags.into())
 }
 

@@ -8,9 +8,8 @@ mod variants;
 
 use std::{
     any::Any,
-    collections::HashSet,
     fmt,
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -74,7 +73,7 @@ pub(crate) struct Context {
 pub(crate) struct LayersState {
     /// The layers that have a service, for the live page.
     #[cfg(feature = "admin")]
-    pub(crate) layers: Mutex<Vec<std::sync::Weak<Context>>>,
+    pub(crate) layers: std::sync::Mutex<Vec<std::sync::Weak<Context>>>,
     variants: Variants,
     pub(crate) refusals: Refusals,
     #[cfg(feature = "admin")]
@@ -87,15 +86,12 @@ pub(crate) struct LayersState {
     pub(crate) in_store: Arc<Budget>,
     /// The bytes of responses that were combined from parts, until their clients have read them.
     pub(crate) combined: Arc<Budget>,
-    /// Calls that may change something, and whose clients have left.
-    pub(crate) abandoned_changes: Arc<Budget>,
-    /// Keys that will be invalidated, because such a call was cancelled.
-    pub(crate) cancelled_changes: Mutex<HashSet<Key>>,
 }
 
 impl Context {
     pub(crate) fn new(backend: AnyBackend, mut config: Config) -> Self {
         config.family = Family::of(backend.process_state(), &config.keys.layer, config.semantics);
+        config.has_builtin_backend = backend.extras().can_purge();
         config.update_family();
         let shared = backend.process_state().get();
 
@@ -284,7 +280,7 @@ fn new_position(config: &Config, depth: usize) -> Arc<Position> {
     let mut position = Position::new(&config.keys, is_grpc, config.methods.clone(), depth);
     position.ignored = ignored_credentials(&config.identity);
     position.has_rules = !config.invalidation.rules.is_empty();
-    position.has_everything = config.invalidation.rules.everything;
+    position.has_everything = config.invalidates_everything();
     position.partitioning = config.identity.partitioning();
     Arc::new(position)
 }

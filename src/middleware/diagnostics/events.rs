@@ -76,9 +76,8 @@ pub(crate) enum Obstacle<'a> {
     KeyClosure,
     /// The tags of a write cannot be read, so it has purged everything.
     UnreadablePurge,
-    CannotPurge,
-    /// A write still runs long after its client has left.
-    SlowDetachedWrite,
+    /// A gRPC call is a write only because no setting names its method.
+    UnlistedWrite(&'a CallKeys),
 }
 
 impl Obstacle<'_> {

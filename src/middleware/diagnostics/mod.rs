@@ -155,7 +155,7 @@ impl<'a> Diagnostics<'a> {
             if !has_header {
                 rules::inspect_lack_of_rules(layer);
             }
-            rules::inspect_write(layer, head, has_header);
+            rules::inspect_write(layer, head, has_header, &self.state.named.broad_writes);
         }
         rules::inspect_targets(layer, head, &self.state.named.traffic);
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
@@ -177,6 +177,11 @@ impl<'a> Diagnostics<'a> {
     /// At any time: the layer could not do all its work for a request.
     pub(crate) fn on_obstacle(self, head: &Parts, obstacle: Obstacle<'_>) {
         obstacles::name(self.state, self.layer, head, obstacle);
+    }
+
+    /// After a write: the backend has refused to purge, because it cannot.
+    pub(crate) fn on_unpurged(self) {
+        obstacles::cannot_purge(self.layer);
     }
 
     /// Before any request: the application builds the layer.

@@ -2,14 +2,10 @@
 
 use http::request::Parts;
 
-use super::{
-    events::Obstacle,
-    inspection::{InspectedLayer, write_name},
-    state::DiagnosticsState,
-};
+use super::{events::Obstacle, inspection::InspectedLayer, rules::name_frequent_write, state::DiagnosticsState};
 use crate::{
-    middleware::request::route_name::route_name,
-    monitor::{SLOW_DETACHED_WRITE, log_due},
+    middleware::{outcome::BypassReason, request::route_name::route_name},
+    monitor::log_due,
 };
 
 pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &Parts, obstacle: Obstacle<'_>) {
@@ -46,19 +42,19 @@ pub(super) fn name(state: &DiagnosticsState, layer: InspectedLayer<'_>, head: &P
              cannot be read: return the extension `PurgeTags` instead, or quote each tag and escape the quotes and backslashes in it",
             route()
         ),
-        Obstacle::CannotPurge => log_due!(
-            WARN ONCE, layer.warnings, "cannot purge";
-            "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
-             expire: implement `Backend::purge`, or use `Redis` or `Memory`"
-        ),
-        Obstacle::SlowDetachedWrite => log_due!(
-            WARN EACH_INCIDENT, layer.warnings, "slow detached write", route();
-            "the write {:?} in the layer {layer:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps \
-             what it holds, such as a database connection; in every mode, up to `max_detached` writes continue for a minute, and \
-             a timeout outside the layer does not end them: put a timeout inside the layer, around the work before the commit",
-            write_name(layer.config, head)
-        ),
+        Obstacle::UnlistedWrite(calls) => {
+            state.causes.inspect_call(layer, calls, head, BypassReason::Method);
+            name_frequent_write(layer, head, &state.named.broad_writes);
+        }
     }
+}
+
+pub(super) fn cannot_purge(layer: InspectedLayer<'_>) {
+    log_due!(
+        WARN ONCE, layer.warnings, "cannot purge";
+        "the backend of the layer {layer:?} cannot purge, so the responses that its rules and tags name stay old until they \
+         expire: implement `Backend::purge`, or use `Redis` or `Memory`"
+    );
 }
 
 fn unknown_axum(layer: InspectedLayer<'_>) {

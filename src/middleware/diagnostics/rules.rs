@@ -1,10 +1,13 @@
 //! Names the rules and layers whose invalidation cannot work as their author meant, each with the remedy.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use http::{Method, request::Parts};
 
-use super::inspection::{InspectedLayer, Traffic};
+use super::inspection::{InspectedLayer, Traffic, write_name};
 use crate::{
     engine::Mode,
     middleware::{
@@ -24,6 +27,9 @@ use crate::{
 
 /// A target is reported after this many requests. They are few, so that a developer who tries a new rule sees the line.
 const REQUESTS: u64 = 20;
+
+/// One in so many writes that invalidate everything is named, so that the log has the frequent ones.
+const BROAD_WRITES: u64 = 101;
 
 /// Names the targets of a write's rules that have matched no request. A page can be rarely read, so this is no warning.
 pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, traffic: &Traffic) {
@@ -64,8 +70,8 @@ pub(super) fn inspect_read(layer: InspectedLayer<'_>, head: &mut Parts) {
 /// Warns if an outer layer with this name has rules that the family of this layer does not know.
 fn inspect_outer_layers(layer: InspectedLayer<'_>, head: &Parts) {
     let rules = layer.config.family.rules();
-    let has_more =
-        |outer: &Position| rules.as_ref().map_or(outer.has_rules, |rules| outer.has_everything && !rules.everything);
+    let (has_rules, has_everything) = rules.map_or((false, false), |rules| (!rules.all().is_empty(), rules.everything));
+    let has_more = |outer: &Position| outer.has_rules && !has_rules || outer.has_everything && !has_everything;
     if passed_layers(head, &layer.config.keys.layer).any(has_more) {
         log_due!(
             WARN ONCE, layer.warnings, "other handle";
@@ -122,33 +128,55 @@ fn never_applies(layer: InspectedLayer<'_>, rule: &Rule, head: &Parts, cause: &s
 }
 
 /// Inspects a successful HTTP write whose handler has returned no `PurgeTags`. `has_header` says that it names tags in a header.
-pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header: bool) {
+pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header: bool, broad_writes: &AtomicU64) {
     let Some(rules) = layer.config.family.rules() else { return };
     // The advice below is about the method on the request line, which may have its rule.
     if rules.names(head) || possible_methods(head).len() > 1 {
         return;
     }
 
-    let has_everything = layer.config.invalidation.rules.everything;
+    let has_everything = layer.config.invalidates_everything();
     let matching = rules.matching(head).next().map(|rule| rule.write.written.text());
     match (whole_route(head), matching) {
         (Some(route), Some(rule)) if has_everything => name_partial_rule(layer, &head.method, route, rule),
         (Some(route), None) => inspect_prefix(layer, &rules, &head.method, route),
         (None, None) if has_everything && layer.position.is_stray(head) => log_due!(
             WARN ONCE, layer.warnings, "no route";
-            "a write to {:?}, which matches no route that the layer {layer:?} can see, has invalidated all its responses through \
-             `everything()`: let the fallback answer only `GET`, as in `fallback_service(get(..))`, or add the layer with \
+            "a write to {:?}, which matches no route that the layer {layer:?} can see, has invalidated all its responses: \
+             let the fallback answer only `GET`, as in `fallback_service(get(..))`, or add the layer with \
              `route_layer`; if the write is real, as below `nest_service`, give it a rule",
             route_name(head, layer.config.semantics).0
         ),
         _ => {}
     }
 
+    if has_everything {
+        name_frequent_write(layer, head, broad_writes);
+    }
     let is_covered = has_everything
+        || layer.config.invalidation.everything.is_some()
         || passed_layers(head, &layer.config.keys.layer).any(|outer| outer.has_everything)
         || Effect::has_inner_layer(&head.extensions);
     if rules.everything && !is_covered && !has_header {
         name_lack_of_everything(layer, head);
+    }
+}
+
+/// Counts a write that invalidates everything, and names the setting that keeps the hits if that is only the default.
+pub(super) fn name_frequent_write(layer: InspectedLayer<'_>, head: &Parts, count: &AtomicU64) {
+    let config = layer.config;
+    if !config.cache.is_caching() || config.invalidation.everything.is_some() {
+        return;
+    }
+    if (count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(BROAD_WRITES) {
+        let (write, remedy) = match config.is_grpc() {
+            true => (route_name(head, config.semantics).0.into_owned(), "name the methods that write in `writes`"),
+            false => (write_name(config, head), "name the routes that it changes with `Invalidation::route`"),
+        };
+        log_due!(
+            INFO ONCE, layer.warnings, "broad write", &write;
+            "each {write:?} invalidates all responses of the layer {layer:?}, because no rule names it: to keep more hits, {remedy}"
+        );
     }
 }
 
@@ -160,8 +188,8 @@ fn name_partial_rule(layer: InspectedLayer<'_>, method: &Method, route: &str, ru
     };
     log_due!(
         WARN ONCE, layer.warnings, "partial", (route, rule);
-        "the rule for {rule:?} in the layer {layer:?} matches a write without naming its whole route, so `everything()` applies \
-         too: to keep hits, write a rule for \"{method} {route}\" with all the routes that this write changes{otherwise}"
+        "the rule for {rule:?} in the layer {layer:?} matches a write without naming its whole route, so that write \
+         invalidates `everything()` too: to keep hits, write a rule for \"{method} {route}\" with all the routes that this write changes{otherwise}"
     );
 }
 
@@ -179,8 +207,8 @@ fn name_lack_of_everything(layer: InspectedLayer<'_>, write: &Parts) {
     let (route, _) = route_name(write, layer.config.semantics);
     log_due!(
         WARN ONCE, layer.warnings, "lacks everything";
-        "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} have \
-         `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
+        "a write to {route:?} has no rule for its route and may leave other URIs outdated, because only other clones of the layer {layer:?} \
+         invalidate `everything()`: add it to the `Invalidation` of this clone too, or give the write a rule"
     );
 }
 
@@ -194,6 +222,6 @@ pub(super) fn inspect_lack_of_rules(layer: InspectedLayer<'_>) {
     log_due!(
         WARN ONCE, layer.warnings, "no rules";
         "a write invalidates only its own URI in the layer {layer:?}, so lists, other queries and related pages stay old until \
-         they expire: set `Invalidation::new().everything()`, and add rules with `Invalidation::route` to keep more hits"
+         they expire: set `Invalidation::new().everything()`, or `own_uri()` if you accept that"
     );
 }

@@ -1,6 +1,6 @@
 //! What the checks remember.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use super::{causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings, unknown::Unknown};
 use crate::{backend::AnyBackend, bounded::Throttle};
@@ -20,6 +20,8 @@ pub(super) struct NamedState {
     pub(super) method_names: MethodNames,
     /// The HTTP requests that were no hits, from the first read on.
     pub(super) traffic: Traffic,
+    /// The writes that have invalidated everything by default.
+    pub(super) broad_writes: AtomicU64,
     pub(super) savings: Savings,
 }
 

@@ -1,7 +1,7 @@
 //! The way of a request: check it, mark its key, and run the handler or replay its response.
 
 use std::{
-    fmt,
+    fmt, mem,
     panic::resume_unwind,
     pin::Pin,
     sync::Arc,
@@ -41,6 +41,7 @@ use crate::{
         config::scope::Call,
         request::{effect::Effect, route_name::KeptRoute, target::original_path},
         response::semantics::ResponseSemantics,
+        writes::outliving::OuterWrites,
     },
     monitor::{ExecutionResult, RequestOutcome, SLOW_DETACHED_WRITE, in_current_span},
 };
@@ -128,15 +129,18 @@ struct Admitted<B: Body> {
     route: KeptRoute,
 }
 
-/// The task of a handler, which is reported if it outlives its client for long.
-struct HandlerTask<T: Send + 'static> {
+/// The task of a handler. If it outlives its client, the layers outside learn of its end, and the log of a late one.
+struct HandlerTask<R: Send + 'static, E: Send + 'static> {
     config: Arc<Config>,
+    outer: OuterWrites,
     /// `None` once it has ended.
-    running: Option<(JoinHandle<T>, KeptRoute)>,
+    running: Option<(HandlerResult<R, E>, KeptRoute)>,
 }
 
-impl<T: Send + 'static> HandlerTask<T> {
-    async fn join(mut self) -> Result<T, JoinError> {
+type HandlerResult<R, E> = JoinHandle<Result<Response<R>, E>>;
+
+impl<R: Send + 'static, E: Send + 'static> HandlerTask<R, E> {
+    async fn join(mut self) -> Result<Result<Response<R>, E>, JoinError> {
         let (task, _) = self.running.as_mut().expect("a task is joined once");
         let result = task.await;
         self.running = None;
@@ -144,12 +148,14 @@ impl<T: Send + 'static> HandlerTask<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for HandlerTask<T> {
+impl<R: Send + 'static, E: Send + 'static> Drop for HandlerTask<R, E> {
     fn drop(&mut self) {
-        let (Some((task, route)), Ok(runtime)) = (self.running.take(), Runtime::try_current()) else { return };
+        let (Some((mut task, route)), Ok(runtime)) = (self.running.take(), Runtime::try_current()) else { return };
         let config = Arc::clone(&self.config);
-        runtime.spawn(async move {
-            if timeout(SLOW_DETACHED_WRITE, task).await.is_err() {
+        let outer = mem::take(&mut self.outer);
+        let watch = async move {
+            let early = timeout(SLOW_DETACHED_WRITE, &mut task).await.ok();
+            if early.is_none() {
                 config.keys.monitor.warn(&format!(
                     "a write to {:?} still runs {SLOW_DETACHED_WRITE:?} after its client left or timed out, and keeps what it holds, \
                      such as a database connection; a timeout outside the layer does not end it: put a timeout inside the layer, \
@@ -157,7 +163,14 @@ impl<T: Send + 'static> Drop for HandlerTask<T> {
                     route.name()
                 ));
             }
-        });
+            let result = match early {
+                Some(result) => result,
+                None => task.await,
+            };
+            let head = result.ok().and_then(Result::ok).map(|response| response.into_parts().0);
+            outer.invalidate(head).await;
+        };
+        self.config.keys.unfinished.spawn_on(watch, &runtime);
     }
 }
 
@@ -197,13 +210,14 @@ where
             conclude(RequestOutcome::Led);
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
             let effect = request.extensions().get::<Effect>().cloned();
+            let outer = request.extensions().get::<OuterWrites>().cloned().unwrap_or_default();
             let mut handler: Call<_> = Box::pin(run(Arc::clone(&config), *lease, inner, request));
             if let Some(effect) = effect {
                 handler = effect.in_scopes(handler);
             }
 
             let task = config.keys.unfinished.spawn(in_current_span(handler));
-            let error = match (HandlerTask { config, running: Some((task, route)) }).join().await {
+            let error = match (HandlerTask { config, outer, running: Some((task, route)) }).join().await {
                 Ok(result) => return result,
                 Err(error) => error,
             };

@@ -128,7 +128,7 @@ impl Handle {
     ///
     /// # Errors
     ///
-    /// If the path is invalid, or if no rule matches and `everything` is not set.
+    /// If the path is invalid, or if no rule matches and a write without one invalidates only its own URI.
     ///
     /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
     ///
@@ -155,8 +155,11 @@ impl Handle {
     /// Invalidates the cached responses for a path with any host, query, variant and user, on all replicas. As in a rule, percent-encoding
     /// and a trailing slash make no difference.
     ///
-    /// The layer tracks a path only if it is the target of a [rule](crate::Invalidation::route), or if
-    /// [`everything`](crate::Invalidation::everything) is set, so that other layers pay nothing for it.
+    /// `path` may also be a pattern such as `/boards/{kind}`, which covers every path that it matches. A pattern with a catch-all, a
+    /// parameter at its start, a literal segment between two parameters or over eight segments covers more, up to all responses of the layer.
+    ///
+    /// Under [`own_uri`](crate::Invalidation::own_uri), the layer tracks only the targets of its [rules](crate::Invalidation::route).
+    /// Any other path is then an error, and a pattern may have the effect of [`purge_all`](Self::purge_all).
     ///
     /// # Errors
     ///
@@ -172,11 +175,12 @@ impl Handle {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn invalidate_path(&self, path: &str) -> Result<(), BackendError> {
-        let Some(tags) = self.0.config.tags_of_path(uri_of(path)?.path()) else {
+        let Some(purge) = self.0.config.purge_of_path(uri_of(path)?.path()) else {
             let message = format!("no rule of this layer has {path} as a target: add one, or set {}", self.catch_all());
             return Err(BackendError::new(ErrorKind::Config, message));
         };
-        self.0.engine.purge(Purge::Tags(tags), self.1).await
+        let kind = if purge == Purge::All { WriteKind::Removed } else { self.1 };
+        self.0.engine.purge(purge, kind).await
     }
 
     /// Purges all responses with a [tag](crate::middleware::SingleflightLayer::tags), on all replicas and in all groups and layers of the

@@ -4,10 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use http::Extensions;
 
-use crate::{
-    middleware::config::scope::{Call, Scope},
-    sync::lock,
-};
+#[cfg(feature = "idempotency")]
+use crate::middleware::config::scope::Call;
+use crate::{middleware::config::scope::Scope, sync::lock};
 
 /// How a layer and the layers below it have classified a request. It travels in the request, because an error or a cancellation has no response.
 #[derive(Clone)]
@@ -46,27 +45,15 @@ impl Effect {
         if below.is_empty() { self.is_read_here } else { below.iter().all(Self::is_read) }
     }
 
-    /// Prepares the write for another task, with the `scope` hook of each layer that it has reached so far.
-    ///
-    /// Only the outermost layer continues a write whose client has left, so the hooks of the layers below it count too.
+    /// Prepares the write for another task, with the `scope` hook of each layer that it has passed.
+    #[cfg(feature = "idempotency")]
     pub(crate) fn in_scopes<T: Send + 'static>(&self, write: Call<T>) -> Call<T> {
-        let mut scopes = Vec::new();
-        self.collect_scopes(&mut scopes);
-        scopes.iter().rev().fold(write, |write, scope| scope.try_run(write))
-    }
-
-    fn collect_scopes(&self, distinct: &mut Vec<Scope>) {
-        for scope in &self.scopes {
-            if !distinct.contains(scope) {
-                distinct.push(scope.clone());
-            }
-        }
-        lock(&self.below).iter().for_each(|below| below.collect_scopes(distinct));
+        self.scopes.iter().rev().fold(write, |write, scope| scope.try_run(write))
     }
 
     fn note(extensions: &mut Extensions, is_read_here: bool, scope: Option<Scope>) -> Self {
         let mut scopes = extensions.get::<Self>().map(|outer| outer.scopes.clone()).unwrap_or_default();
-        scopes.extend(scope);
+        scopes.extend(scope.filter(|scope| !scopes.contains(scope)));
 
         let effect = Self { is_read_here, scopes, below: Arc::default() };
         if let Some(outer) = extensions.insert(effect.clone()) {

@@ -13,6 +13,7 @@ pub(super) mod key;
 mod keyed_headers;
 pub(super) mod methods;
 pub(super) mod nesting;
+pub(super) mod outline;
 pub(super) mod paths;
 pub(super) mod pattern;
 #[expect(clippy::disallowed_methods, reason = "what a layer knows about other audiences expires")]

@@ -30,7 +30,6 @@ use crate::{
     backend::Fence,
     engine::{Ancestors, HeldPermit},
     key::Key,
-    middleware::body::upload::Uploads,
     monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},
     sync::lock,
 };
@@ -228,7 +227,6 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         head.extensions.remove::<HeldPermit>();
         head.extensions.remove::<Receipt>();
         head.extensions.remove::<SentHeaders>();
-        head.extensions.remove::<Uploads>();
         return Arrival::Handle { depth: 0 };
     }
 

@@ -49,6 +49,26 @@ impl RoutePattern {
         })
     }
 
+    /// Returns the text before a parameter, from the start of the previous segment or of the path, unless that has a parameter too.
+    pub(crate) fn anchor_of(&self, name: &str) -> Option<Vec<u8>> {
+        let mut text = Vec::new();
+        let mut is_at_start = true;
+        for piece in &self.pieces {
+            match piece {
+                Piece::Literal(literal) => text.extend_from_slice(literal),
+                Piece::Segment(own) | Piece::Rest(own) if own == name => {
+                    let previous = (0..text.len()).rev().filter(|index| text[*index] == b'/').nth(1);
+                    return Some(text.split_off(previous.or(is_at_start.then_some(0))?));
+                }
+                _ => {
+                    text.clear();
+                    is_at_start = false;
+                }
+            }
+        }
+        None
+    }
+
     pub(crate) fn is_catch_all(&self) -> bool {
         matches!(self.pieces.last(), Some(Piece::Rest(_)))
     }

@@ -178,7 +178,7 @@ async fn follow_route(
         }
         Route::Write(is_rejection) => {
             let execution = monitored.call_alone(BypassReason::Method.text());
-            change(Arc::clone(context), Mode::On, request, is_rejection, execution).await
+            Box::pin(change(Arc::clone(context), Mode::On, request, is_rejection, execution)).await
         }
         Route::Bypass(reason) => {
             context.survey_read(&request.head);

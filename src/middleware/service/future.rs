@@ -102,11 +102,12 @@ impl Bypass {
     }
 
     /// Adds the reason to the head of the response. Returns the tap for its body, if that is compared.
-    fn finish(&mut self, head: &mut response::Parts, is_body_empty: bool) -> Option<Box<Tap>> {
+    fn finish(&mut self, head: &mut response::Parts, is_body_empty: &dyn Fn() -> bool) -> Option<Box<Tap>> {
         let diagnostics = self.context.diagnostics();
         diagnostics.on_execution(&self.seen, CallResult::Answered(&head.extensions));
         diagnostics.on_response(&self.seen, head, self.reporter.is_none());
-        let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty));
+        // Only then, because the response to a write takes that question for the server's.
+        let tap = self.reporter.take().and_then(|reporter| Shadowed::tap(reporter, head, is_body_empty()));
 
         let config = self.changes_headers.then_some(&self.context.config);
         if let Some(config) = config {
@@ -203,7 +204,7 @@ where
                 let result = ready!(response.poll(cx));
                 bypass.count(ExecutionResult::of_bypass(&result));
                 let (mut head, body) = result.inspect_err(|_| bypass.fail())?.into_parts();
-                let body = match bypass.finish(&mut head, body.is_end_stream()) {
+                let body = match bypass.finish(&mut head, &|| body.is_end_stream()) {
                     Some(tap) => ResponseBody::tapped(body, tap),
                     None => ResponseBody::untouched(body),
                 };

@@ -6,7 +6,6 @@ mod hidden_end;
 mod unshared;
 
 use std::{
-    any::Any,
     fmt,
     sync::Arc,
     task::{Context as TaskContext, Poll},
@@ -25,7 +24,7 @@ use self::{
     unshared::OffOrShadow,
 };
 use super::{
-    body::{request_body::RequestBody, response_body::ResponseBody, upload::Uploads},
+    body::{request_body::RequestBody, response_body::ResponseBody},
     coalesce::respond::deadline_exceeded,
     context::Context,
     diagnostics::Obstacle,
@@ -98,25 +97,6 @@ fn enter<B: 'static>(context: &Context, head: &mut Parts, applies: &dyn Fn(&Part
     arrive(head, context.position(), applies)
 }
 
-/// Lets a layer for HTTP learn how the upload of a gRPC call ends. The body must keep its type, so this works only with that of axum.
-#[cfg(feature = "axum")]
-#[inline]
-fn watch_upload(head: &mut Parts, body: &mut dyn Any) {
-    use http_body_util::BodyExt;
-
-    if head.method == http::Method::POST
-        && crate::semantics::grpc::message::is_grpc(&head.headers)
-        && let Some(body) = body.downcast_mut::<axum::body::Body>()
-    {
-        Uploads::attach(&mut head.extensions);
-        let watched = RequestBody::of_call(std::mem::take(body), &head.extensions);
-        *body = axum::body::Body::new(watched.map_err(axum::Error::into_inner));
-    }
-}
-
-#[cfg(not(feature = "axum"))]
-fn watch_upload(_: &mut Parts, _: &mut dyn Any) {}
-
 impl<S, B, R> Service<Request<B>> for Singleflight<S>
 where
     S: Service<Request<B>, Response = Response<R>> + Clone + Send + 'static,
@@ -141,7 +121,6 @@ where
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, body),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
-        watch_upload(&mut head, &mut body);
         let is_body_empty = body.is_end_stream() || has_hidden_end(context, &head, &mut body);
         let route = |head: &mut _| route::by_head(&context.config, head, is_body_empty);
         if let Some(unshared) = OffOrShadow::of(context) {
@@ -171,13 +150,12 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let Self { inner, context, traffic: HttpWithBody(body_key) } = &*self;
-        let (mut head, mut body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let context = match enter::<B>(context, &mut head, &|_| true) {
             Arrival::Handle { depth } => context.at_depth(depth),
             Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
-        watch_upload(&mut head, &mut body);
         if let Some(unshared) = OffOrShadow::of(context) {
             return unshared.call_with_content(inner.clone(), head, body, body_key);
         }
@@ -222,15 +200,14 @@ where
         let is_named = |head: &_| route::is_named_call(&context.config, calls, head);
         let context = match enter::<B>(context, &mut head, &is_named) {
             Arrival::Handle { depth } => context.at_depth(depth),
-            Arrival::Pass => {
-                let body = RequestBody::of_call(body, &head.extensions);
-                return ResponseFuture::passed(inner.clone(), head, body);
-            }
+            Arrival::Pass => return ResponseFuture::passed(inner.clone(), head, RequestBody::untouched(body)),
             Arrival::Wait(ended) => return ResponseFuture::after(ended, self.clone(), Request::from_parts(head, body)),
         };
         if route::is_grpc_write(&context.config, calls, &head) {
-            Uploads::attach(&mut head.extensions);
-            let body = RequestBody::of_call(body, &head.extensions);
+            if context.config.is_default_write(&head) {
+                context.diagnostics().on_obstacle(&head, Obstacle::UnlistedWrite(calls));
+            }
+            let body = RequestBody::untouched(body);
             return match OffOrShadow::of(context) {
                 Some(unshared) => {
                     ResponseFuture::erased(unshared.write(InnerRequest::new(inner.clone(), head, body), None))
@@ -243,8 +220,7 @@ where
         }
         let bypass = route::grpc_bypass_reason(context, calls, &mut head);
         if let Some(reason) = bypass.filter(|reason| !route::is_limited_call(&context.config, *reason)) {
-            let body = RequestBody::of_call(body, &head.extensions);
-            return dispatch(context, inner, head, body, Route::Bypass(reason));
+            return dispatch(context, inner, head, RequestBody::untouched(body), Route::Bypass(reason));
         }
 
         // Counted from now rather than from the first poll: a server outside the layer measures the same time.

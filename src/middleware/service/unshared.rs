@@ -115,13 +115,11 @@ impl<'a> OffOrShadow<'a> {
         B: Body<Data = Bytes, Error: Send + 'static> + Send + 'static,
     {
         if self.shadow().is_none() {
-            let body = RequestBody::of_call(body, &head.extensions);
-            return self.serve(inner, head, body, None);
+            return self.serve(inner, head, RequestBody::untouched(body), None);
         }
         let mut copy = head.clone();
         if let Some(reason) = route::grpc_bypass_reason(self.context, calls, &mut copy) {
-            let body = RequestBody::of_call(body, &head.extensions);
-            return self.serve(inner, head, body, Some((Route::Bypass(reason), copy)));
+            return self.serve(inner, head, RequestBody::untouched(body), Some((Route::Bypass(reason), copy)));
         }
 
         let context = Arc::clone(self.context);

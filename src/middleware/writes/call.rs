@@ -1,56 +1,31 @@
-//! Invalidates after a gRPC write, before its client receives the status.
+//! Invalidates after a gRPC write, before its client receives the status in the trailers.
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Response};
-use http_body::Body;
-
 use super::{
+    affected::Affected,
     ending::{End, ReadAhead},
-    target::{Target, is_unknown_outcome},
 };
-use crate::{
-    middleware::{body::frames::AnyBody, config::tag_extensions::PurgeTags},
-    semantics::grpc::response::may_have_committed,
-};
+use crate::{middleware::body::frames::AnyBody, semantics::write_outcome::WriteOutcome};
 
-/// Returns a reply that purges the targets of its call before it ends.
-pub(super) async fn purge_before_status(target: Arc<Target>, response: Response<AnyBody>) -> Response<AnyBody> {
-    if let Some(tags) = response.extensions().get::<PurgeTags>() {
-        target.reply_tags.get_or_init(|| tags.clone());
-    }
-    if is_unknown_outcome(response.status()) || may_have_committed(response.headers()) {
-        target.doubt(&HeaderMap::new(), None).await;
-        return response;
-    }
-    if !response.status().is_success() || is_failure(response.headers()) {
-        return response;
-    }
-    // No trailers will follow.
-    if response.headers().contains_key("grpc-status") || response.body().is_end_stream() {
-        target.purge_by_rules().await;
-        return response;
-    }
-
-    let context = Arc::clone(&target.context);
-    response.map(|body| ReadAhead::new(body, None).ending_with(&context, async move |end| conclude(&target, end).await))
+/// Returns a body that purges the targets of its call before it ends.
+pub(super) fn purge_before_status(body: AnyBody, affected: Affected) -> AnyBody {
+    let context = Arc::clone(&affected.context);
+    ReadAhead::new(body, None).ending_with(&context, async move |end| conclude(&affected, end).await)
 }
 
-async fn conclude(target: &Arc<Target>, end: End) {
-    // A stream that fails after some messages may have applied a part of its writes.
-    if !matches!(&end, End::Complete { has_data: false, trailers: Some(trailers) } if is_failure(trailers)) {
-        target.purge_by_rules().await;
-    }
-    match end {
-        End::Complete { trailers, .. } if !trailers.as_ref().is_some_and(may_have_committed) => {
-            target.wait_for_near_caches().await;
+async fn conclude(affected: &Affected, end: End) {
+    let (outcome, has_replied) = match end {
+        End::Complete { has_data, trailers } => {
+            (trailers.as_ref().and_then(WriteOutcome::of_call).unwrap_or(WriteOutcome::Succeeded), has_data)
         }
-        End::Complete { .. } | End::Broken => target.doubt(&HeaderMap::new(), None).await,
-        // An upstream server learns of the cancellation later, and may commit until then.
-        End::Abandoned => target.doubt_later(),
-    }
-}
+        // An upstream server learns of a cancellation later, and may commit until then.
+        End::Broken | End::Abandoned => (WriteOutcome::Unknown, true),
+    };
 
-fn is_failure(fields: &HeaderMap) -> bool {
-    fields.get("grpc-status").is_some_and(|code| code != "0")
+    // A stream that fails after some messages may have applied a part of its writes.
+    if has_replied && outcome != WriteOutcome::Succeeded {
+        affected.settle(WriteOutcome::Succeeded).await;
+    }
+    affected.settle(outcome).await;
 }

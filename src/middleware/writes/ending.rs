@@ -5,7 +5,8 @@ use std::{
     future::poll_fn,
     mem,
     pin::Pin,
-    task::{Context, Poll, ready},
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -17,7 +18,11 @@ use tokio::{runtime::Handle as Runtime, time::timeout};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use tower::BoxError;
 
-use crate::middleware::{body::frames::AnyBody, context::Context as LayerContext};
+use super::affected::Affected;
+use crate::{
+    middleware::{body::frames::AnyBody, context::Context as LayerContext},
+    semantics::write_outcome::WriteOutcome,
+};
 
 /// The most bytes and frames that are buffered in the hope that the body ends.
 const MAX_BYTES: u64 = 256 * 1024;
@@ -56,16 +61,40 @@ impl ReadAhead {
         self.declared_length.is_some()
     }
 
-    /// Buffers the body for at most `patience`, and returns whether it is complete.
-    pub(super) async fn completes_within(&mut self, patience: Duration) -> bool {
-        let buffer = poll_fn(|cx| {
-            while self.end.is_none() && self.read < MAX_BYTES && self.frames.len() < MAX_FRAMES {
-                ready!(self.poll_read(cx));
-            }
-            Poll::Ready(())
-        });
-        let _ = timeout(patience, buffer).await;
+    pub(super) fn is_complete(&self) -> bool {
         matches!(self.end, Some(End::Complete { .. }))
+    }
+
+    /// Buffers the body for at most `patience`.
+    pub(super) async fn read_for(&mut self, patience: Duration) {
+        let _ = timeout(patience, poll_fn(|cx| self.poll_buffer(cx))).await;
+    }
+
+    /// Buffers the body without waiting. No wakeup is lost, because a reader polls with its own waker before it waits.
+    pub(super) fn read_available(&mut self) {
+        let _ = self.poll_buffer(&mut Context::from_waker(Waker::noop()));
+    }
+
+    fn poll_buffer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.end.is_none() && self.read < MAX_BYTES && self.frames.len() < MAX_FRAMES {
+            ready!(self.poll_read(cx));
+        }
+        Poll::Ready(())
+    }
+
+    /// Returns the body of a successful HTTP write, which invalidates again at its end unless that has come already.
+    pub(super) fn invalidating_unless_complete(self, affected: &Arc<Affected>) -> AnyBody {
+        if self.is_complete() {
+            return self.boxed_unsync();
+        }
+        let write = Arc::clone(affected);
+        self.ending_with(&affected.context, async move |end| {
+            write.settle(WriteOutcome::Succeeded).await;
+            // The handler may go on without its body, and commit later.
+            if matches!(end, End::Broken | End::Abandoned) {
+                write.abandon();
+            }
+        })
     }
 
     /// Returns a body that holds back its last frame until `conclude` is done. If the body is dropped first, that runs in a task.

@@ -2,11 +2,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+    sync::Arc,
 };
 
 use http::{
@@ -16,11 +12,10 @@ use http::{
     response,
     uri::Scheme,
 };
-use tokio::{runtime::Handle as Runtime, time::sleep};
 
+use super::affected::Affected;
 use crate::{
-    backend::{Purge, Tag, Write, WriteKind},
-    engine::PurgeStatus,
+    backend::{Tag, WriteKind},
     key::Key,
     middleware::{
         config::{
@@ -31,185 +26,100 @@ use crate::{
         context::Context,
         diagnostics::Obstacle,
         request::{
+            effect::Effect,
             grpc_key::root_of_calls,
             methods::possible_methods,
             target::{is_from_client, original, set_uri, to_origin_form},
         },
-        response::semantics::ResponseSemantics,
         route::{self, Route},
     },
-    monitor::invalidation,
     semantics::{
         authority::normalize,
         reference::resolve,
         tags::{CACHE_GROUP_INVALIDATION, groups},
+        write_outcome::WriteOutcome,
     },
-    sync::lock,
 };
 
-/// The URI of a request that may change it.
+/// A request that may be a write, as one layer has received it.
 pub(super) struct Target {
     pub(super) context: Arc<Context>,
     pub(super) head: Parts,
-    /// The tags in the reply to a gRPC call. Its status comes later, and may never arrive.
-    pub(super) reply_tags: OnceLock<PurgeTags>,
-    /// Whether the store has acknowledged the invalidation of a successful write, and nobody has waited for the near caches since.
-    owes_wait: AtomicBool,
+    pub(super) effect: Effect,
 }
 
 impl Target {
-    pub(super) fn new(context: Arc<Context>, head: Parts) -> Self {
-        Self { context, head, reply_tags: OnceLock::new(), owes_wait: AtomicBool::new(false) }
-    }
-
-    /// Invalidates the cached responses after this response, also if the future is dropped after its first poll.
-    pub(super) async fn invalidate(&self, response: &response::Parts) {
-        invalidation("request");
-        let status = response.status;
-        let kind = if status == StatusCode::ACCEPTED { WriteKind::Accepted } else { self.kind_of_success() };
-        let tags = self.tags(status, &response.headers, response.extensions.get());
-
-        let shadow = self.context.config.rollout.shadow_for_write(&self.context.engine);
-        self.context.diagnostics().on_write(&self.head, response, shadow);
-        let is_acknowledged = self.apply(kind, self.keys(status, &response.headers), tags).await;
-        self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
-    }
-
-    /// Waits until no near cache can serve what this write has invalidated. Call it last, before the client learns of the success.
-    ///
-    /// In particular, the response to a `POST` must be stored by then. Otherwise A invalidates and waits, B commits and invalidates, and
-    /// A then stores its older response.
-    pub(super) async fn wait_for_near_caches(&self) {
-        if self.owes_wait.swap(false, Ordering::Relaxed) {
-            self.context.engine.process_state().wait_for_near_caches().await;
+    /// Returns whether a response leaves anything to invalidate. Refusals are frequent, and are spared the search.
+    pub(super) fn may_have_changed(&self, outcome: WriteOutcome, response: &response::Parts) -> bool {
+        match outcome {
+            WriteOutcome::Succeeded | WriteOutcome::Unknown => true,
+            WriteOutcome::Refused => response.extensions.get::<PurgeTags>().is_some_and(|tags| tags.iter().count() > 0),
+            WriteOutcome::DryRun => false,
         }
     }
 
-    /// Lets the cached responses expire after a write of unknown outcome. `response` has the headers of its response, if any.
-    pub(super) async fn doubt(&self, response: &HeaderMap, named: Option<&PurgeTags>) {
-        // A custom backend could only remove the responses, and a failing origin must not cost them.
-        if !self.context.engine.has_windows() {
-            return;
-        }
-        invalidation("unknown_outcome");
-        let status = StatusCode::INTERNAL_SERVER_ERROR;
-        let (keys, tags) = match self.context.config.semantics {
-            ResponseSemantics::Http => {
-                let tags = self.tags(status, response, named).unwrap_or_else(|| self.tags_of_rules(named));
-                (self.keys(status, response), tags)
+    /// Returns what the write may have changed, with what its response names.
+    pub(super) fn affected(&self, outcome: WriteOutcome, response: Option<&response::Parts>) -> Affected {
+        let Self { context, head, .. } = self;
+        let none = HeaderMap::new();
+        let (status, headers) = response
+            .map_or((StatusCode::INTERNAL_SERVER_ERROR, &none), |response| (response.status, &response.headers));
+        let listed = response.and_then(|response| response.extensions.get::<PurgeTags>());
+
+        // The handler's own list counts as a rule.
+        context.position().note_route(head);
+        let mut tags = context.config.tags_of_write(head, listed.is_some()).unwrap_or_default();
+        let named = listed.map(|listed| self.named_tags(listed)).unwrap_or_default();
+        tags.extend(&named);
+
+        let mut keys = WrittenKeys::new();
+        let mut has_unreadable_tags = false;
+        if !context.config.is_grpc() {
+            keys = self.keys(status, headers);
+            let names = groups(headers, CACHE_GROUP_INVALIDATION);
+            has_unreadable_tags = names.is_err() && outcome == WriteOutcome::Succeeded;
+            let names = context.engine.process_state().tag_case.names(names.unwrap_or_default());
+            tags.extend(self.tags_of_hosts(&names, &self.removed_collections(status, headers)));
+            if outcome == WriteOutcome::Succeeded {
+                tags.extend(self.outdated_redirects(status, headers));
             }
-            ResponseSemantics::Grpc(_) => (WrittenKeys::new(), self.tags_of_call()),
-        };
-        self.apply(WriteKind::Unknown, keys, Some(tags)).await;
-    }
-
-    /// Like [`doubt`](Self::doubt), in a task, after a call was cancelled or has panicked.
-    pub(super) fn doubt_later(self: &Arc<Self>) {
-        let Ok(runtime) = Runtime::try_current() else { return };
-        let target = Arc::clone(self);
-        runtime.spawn(self.context.engine.unfinished.track_future(async move {
-            match target.context.engine.has_windows() {
-                true => target.doubt(&HeaderMap::new(), None).await,
-                false => target.remove_after_a_second().await,
-            }
-        }));
-    }
-
-    fn kind_of_success(&self) -> WriteKind {
-        if self.context.config.invalidation.expires { WriteKind::Expired } else { WriteKind::Removed }
-    }
-
-    /// Applies a write to keys and tags concurrently. Without `tags`, they are unreadable.
-    ///
-    /// Returns whether the store has acknowledged all of them.
-    async fn apply(&self, kind: WriteKind, keys: WrittenKeys, tags: Option<Vec<Tag>>) -> bool {
-        let start = |(key, settle)| {
-            let write = Write { kind, settle };
-            let engine = Arc::clone(&self.context.engine);
-            self.context.engine.unfinished.spawn(async move { engine.write_within_budget(&key, write).await })
-        };
-        let tasks: Vec<_> = keys.into_iter().map(start).collect();
-        let mut is_acknowledged = match tags {
-            Some(tags) => tags.is_empty() || self.purge(tags, kind).await,
-            None => self.purge_all().await,
-        };
-        for task in tasks {
-            // If the backend panics for one key, the others are still invalidated.
-            is_acknowledged &= task.await.unwrap_or(false);
         }
-        is_acknowledged
-    }
-
-    /// Purges what the rules name for this request, whatever its status is, and the tags of a gRPC reply.
-    pub(super) async fn purge_by_rules(&self) {
-        let tags = self.tags_of_call();
-        let is_acknowledged = !tags.is_empty() && self.purge(tags, self.kind_of_success()).await;
-        self.owes_wait.store(is_acknowledged, Ordering::Relaxed);
-    }
-
-    /// Purges at least one tag in one round trip. Returns whether the store has acknowledged that within its budget; otherwise it continues.
-    async fn purge(&self, mut tags: Vec<Tag>, kind: WriteKind) -> bool {
+        if has_unreadable_tags {
+            context.diagnostics().on_obstacle(head, Obstacle::UnreadablePurge);
+        }
         tags.sort_unstable();
         tags.dedup();
 
-        let status = self.context.engine.purge_within_budget(Purge::Tags(tags), kind).await;
-        if status == PurgeStatus::Unsupported {
-            self.context.diagnostics().on_obstacle(&self.head, Obstacle::CannotPurge);
-        }
-        status == PurgeStatus::Acknowledged
+        let kind = match (status, context.config.invalidation.expires) {
+            (StatusCode::ACCEPTED, _) => WriteKind::Accepted,
+            (_, true) => WriteKind::Expired,
+            (_, false) => WriteKind::Removed,
+        };
+        Affected { context: Arc::clone(context), kind, keys, tags, named, has_unreadable_tags }
     }
 
-    /// Purges all that a write with unreadable tags may have meant. Responses have no tag in common that a narrower purge could name.
-    async fn purge_all(&self) -> bool {
-        let status = self.context.engine.purge_within_budget(Purge::All, WriteKind::Removed).await;
-        let obstacle =
-            if status == PurgeStatus::Unsupported { Obstacle::CannotPurge } else { Obstacle::UnreadablePurge };
-        self.context.diagnostics().on_obstacle(&self.head, obstacle);
-        status == PurgeStatus::Acknowledged
-    }
-
-    /// Returns the tags of the targets of this request's rules. The handler's own list counts as a rule.
-    fn tags_of_rules(&self, named: Option<&PurgeTags>) -> Vec<Tag> {
-        let Self { context, head, .. } = self;
-        context.position().note_route(head);
-        context.config.tags_of_write(head, named.is_some()).unwrap_or_default()
-    }
-
-    /// Returns the tags of the rules, and those that the reply to a gRPC call has named.
-    fn tags_of_call(&self) -> Vec<Tag> {
-        let named = self.reply_tags.get();
-        let mut tags = self.tags_of_rules(named);
-        let Some(named) = named else { return tags };
-
-        let layer = root_of_calls(&self.context.config.keys.layer);
-        let names = self.context.engine.process_state().tag_case.names(named.iter());
-        tags.extend(names.iter().map(|name| tag_of_layer(&layer, name)));
-        tags
-    }
-
-    /// Returns the tags to purge: those of rules, of the handler, of `Cache-Group-Invalidation`, of collections, and of redirects.
-    /// Returns `None` if that header cannot be read.
-    fn tags(&self, status: StatusCode, response: &HeaderMap, named: Option<&PurgeTags>) -> Option<Vec<Tag>> {
-        let mut tags = self.tags_of_rules(named);
-        tags.extend(self.outdated_redirects(status, response));
-
+    fn named_tags(&self, listed: &PurgeTags) -> Vec<Tag> {
         let config = &self.context.config;
-        let case = &self.context.engine.process_state().tag_case;
-        let mut names = case.names(named.into_iter().flat_map(PurgeTags::iter));
-        // The handler's tags replace `everything`, so they must reach as far.
-        if config.invalidation.rules.everything {
-            tags.extend(names.iter().map(|name| tag_of_layer(&config.keys.root(), name)));
-        }
-        names.extend(case.names(groups(response, CACHE_GROUP_INVALIDATION).ok()?));
+        let names = self.context.engine.process_state().tag_case.names(listed.iter());
+        let layer = match (config.is_grpc(), config.invalidates_everything()) {
+            (true, _) => root_of_calls(&config.keys.layer),
+            // The handler's tags replace the invalidation of everything, so they must reach as far.
+            (false, true) => config.keys.root(),
+            (false, false) => return self.tags_of_hosts(&names, &[]),
+        };
+        names.iter().map(|name| tag_of_layer(&layer, name)).collect()
+    }
 
-        let collections = self.removed_collections(status, response);
+    /// Returns the tags of names and collections on the host of the request.
+    fn tags_of_hosts(&self, names: &[impl AsRef<[u8]>], collections: &[Uri]) -> Vec<Tag> {
+        let mut tags = Vec::new();
         if !names.is_empty() || !collections.is_empty() {
             for (key, _) in &self.keys_with([]) {
-                tags.extend(names.iter().map(|name| tag_of_host(key, name)));
+                tags.extend(names.iter().map(|name| tag_of_host(key, name.as_ref())));
                 tags.extend(collections.iter().filter_map(|uri| collection_tag(key, uri.path())));
             }
         }
-        Some(tags)
+        tags
     }
 
     /// Returns the tags of the cached redirects and 404s that a successful write with a `Location` may have outdated. The resource is
@@ -217,7 +127,7 @@ impl Target {
     fn outdated_redirects(&self, status: StatusCode, response: &HeaderMap) -> Vec<Tag> {
         let Context { config, engine, .. } = &*self.context;
         let name = inertia_redirect(status, response).unwrap_or(LOCATION);
-        if !response.contains_key(&name) || !has_succeeded(status, response) || !engine.has_windows() {
+        if !response.contains_key(&name) || !engine.has_windows() {
             return Vec::new();
         }
 
@@ -249,27 +159,6 @@ impl Target {
             return None;
         }
         self.location(&self.head.headers, &HeaderName::from_static("destination"))
-    }
-
-    /// Invalidates the cached responses for the URI and its rules on a backend that cannot expire them.
-    ///
-    /// Any client can cause this, so it happens once a second at most.
-    async fn remove_after_a_second(&self) {
-        let keys = self.keys_with([]);
-        let Some((key, _)) = keys.first() else { return };
-        let cancelled = || lock(&self.context.shared.cancelled_changes);
-        // Each method can have its own rules.
-        let write = possible_methods(&self.head).iter().fold(key.clone(), |key, method| key.variant(method.as_str()));
-        if cancelled().insert(write.clone()) {
-            sleep(Duration::from_secs(1)).await;
-            cancelled().remove(&write);
-            if matches!(self.context.config.semantics, ResponseSemantics::Http) {
-                for (key, _) in &keys {
-                    self.context.engine.invalidate_within_budget(key).await;
-                }
-            }
-            self.purge_by_rules().await;
-        }
     }
 
     /// Returns whether the response can be stored for later `GET` requests.
@@ -383,22 +272,10 @@ impl Target {
     }
 }
 
-/// Returns whether a response reports that its write has happened. Precognition validates a form with a dry run of the write.
-pub(super) fn has_succeeded(status: StatusCode, response: &HeaderMap) -> bool {
-    let is_dry_run =
-        response.get("precognition-success").is_some_and(|line| line.as_bytes().eq_ignore_ascii_case(b"true"));
-    !is_dry_run && (status.is_success() || status.is_redirection() || inertia_redirect(status, response).is_some())
-}
-
 /// Returns the header with the target of a redirect that Inertia sends as a 409, so that its script follows it instead of the browser.
 fn inertia_redirect(status: StatusCode, response: &HeaderMap) -> Option<HeaderName> {
     let mut names = ["x-inertia-redirect", "x-inertia-location"].into_iter();
     names.find(|name| status == StatusCode::CONFLICT && response.contains_key(*name)).map(HeaderName::from_static)
-}
-
-/// Returns whether a write with this status may have committed although it has failed. Timeout middleware answers with a 408.
-pub(super) fn is_unknown_outcome(status: StatusCode) -> bool {
-    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
 }
 
 /// Returns whether a response confirms a change of other URIs. A handler that ignores the method sends its page, or a redirect.

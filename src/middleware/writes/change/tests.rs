@@ -1,9 +1,4 @@
-use std::{
-    convert::Infallible,
-    future::poll_fn,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::atomic::AtomicUsize,
-};
+use std::{convert::Infallible, sync::atomic::AtomicUsize};
 
 use bytes::Bytes;
 use http::{
@@ -11,7 +6,7 @@ use http::{
     header::{CONTENT_LOCATION, HOST, LOCATION},
 };
 use http_body_util::Full;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tower::{Layer, Service, ServiceBuilder, ServiceExt, service_fn, util::BoxCloneService};
 
 use super::*;
@@ -20,7 +15,7 @@ use crate::{
         Backend, BackendError, ErrorKind, Memory,
         hooked::{Hooked, hook, takes},
     },
-    middleware::{Invalidation, Limits, ResponseBody, SingleflightLayer},
+    middleware::{Invalidation, ResponseBody, SingleflightLayer},
 };
 
 const URI: &str = "http://a.test/item/7";
@@ -48,9 +43,10 @@ fn request(method: Method, uri: &str) -> Request<Content> {
     Request::builder().version(Version::HTTP_2).method(method).uri(uri).body(Content::default()).unwrap()
 }
 
-fn target(request: http::request::Builder) -> Arc<Target> {
+fn target(request: http::request::Builder) -> Target {
     let context = layer(Memory::new()).handle().0;
-    Arc::new(Target::new(context, request.body(()).unwrap().into_parts().0))
+    let (mut head, ()) = request.body(()).unwrap().into_parts();
+    Target { context, effect: Effect::note_write(&mut head.extensions, None), head }
 }
 
 /// Sends a `GET`, which also caches the response. Returns whether it was cached before.
@@ -86,52 +82,6 @@ async fn change_is_not_sent_if_its_client_leaves_before_the_inner_service_is_rea
     assert_eq!(calls.load(Ordering::Relaxed), 1);
 }
 
-/// Fails if a call continues after a panic that an outer middleware has caught.
-#[tokio::test(start_paused = true)]
-async fn change_is_not_polled_again_after_a_panic() {
-    let polls = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&polls);
-    let call = poll_fn(move |_| -> Poll<ReplyResult> {
-        counted.fetch_add(1, Ordering::Relaxed);
-        panic!("the handler panics")
-    });
-    let target = target(Request::put(URI));
-    let mut change = Change {
-        uploads: None,
-        _attached: target.context.engine.attach_write(),
-        effect: Effect::note_write(&mut http::Extensions::new(), None),
-        target,
-        call: Some(Box::pin(call)),
-        is_sent: Arc::new(true.into()),
-    };
-    let polled = poll_fn(|cx| {
-        let poll = AssertUnwindSafe(|| Pin::new(&mut change).poll(cx));
-        Poll::Ready(catch_unwind(poll))
-    });
-    assert!(polled.await.is_err());
-    drop(change);
-    sleep(SECOND).await;
-    assert_eq!(polls.load(Ordering::Relaxed), 1);
-}
-
-/// Fails if a call continues forever without its client, or if it ends although its client waits.
-#[tokio::test(start_paused = true)]
-async fn change_continues_for_a_minute_after_its_client_has_left() {
-    for (time, patience) in [(60, 1), (62, 1), (100, 101)] {
-        let layer = layer(Memory::new());
-        let app = app(&layer, time * SECOND);
-        is_cached(&app, URI).await;
-        assert_eq!(put(&app, patience * SECOND).await, patience > time);
-        let continues = || layer.handle().0.shared.abandoned_changes.used() == 1;
-        assert_eq!(continues(), patience < time);
-        sleep(60 * SECOND + SECOND / 2).await;
-        assert!(!continues(), "{time} s, {patience} s");
-        // A call that was cancelled may have changed something.
-        sleep(SECOND).await;
-        assert!(!is_cached(&app, URI).await, "{time} s, {patience} s");
-    }
-}
-
 /// Returns a backend that needs `delay` to invalidate a key and fails the first `failures` times, and its number of invalidations.
 fn slow_backend(delay: Duration, failures: usize) -> (Hooked, Arc<AtomicUsize>) {
     let invalidations = Arc::new(AtomicUsize::new(0));
@@ -146,10 +96,10 @@ fn slow_backend(delay: Duration, failures: usize) -> (Hooked, Arc<AtomicUsize>) 
     (Hooked { invalidate, ..Hooked::immediate(Memory::new()) }, invalidations)
 }
 
-/// Fails if the invalidation ends with the call, which does not continue here.
+/// Fails if the invalidation ends with the call.
 #[tokio::test(start_paused = true)]
 async fn change_invalidates_if_its_client_leaves_during_the_invalidation() {
-    let app = app(&layer(slow_backend(SECOND / 10, 0).0).limits(Limits::new().max_detached(0)), SECOND);
+    let app = app(&layer(slow_backend(SECOND / 10, 0).0), SECOND);
     is_cached(&app, URI).await;
     assert!(!put(&app, SECOND + SECOND / 20).await);
     sleep(SECOND / 5).await;
@@ -160,7 +110,7 @@ async fn change_invalidates_if_its_client_leaves_during_the_invalidation() {
 #[tokio::test(start_paused = true)]
 async fn cancelled_changes_invalidate_once_a_second() {
     let (backend, invalidations) = slow_backend(Duration::ZERO, 0);
-    let app = app(&layer(backend).limits(Limits::new().max_detached(0)), SECOND);
+    let app = app(&layer(backend), SECOND);
     for _ in 0..100 {
         is_cached(&app, URI).await;
         assert!(!put(&app, SECOND / 20).await);
