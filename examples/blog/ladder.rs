@@ -42,9 +42,9 @@ pub fn cache(
 ) -> Router<Database> {
     let invalidation = match step {
         Step::NoLayer => return routes,
-        Step::Ttl => Invalidation::new(),
-        // With tags, `everything` still covers a new handler that returns none.
-        Step::Everything | Step::Tags => Invalidation::new().everything(),
+        Step::Ttl => Invalidation::new().own_uri(),
+        // With tags, the default still covers a new handler that returns none.
+        Step::Everything | Step::Tags => Invalidation::new(),
         Step::Rules => rules(),
         Step::TagsAndRules => tags_and_rules::invalidation(),
     };
@@ -73,7 +73,6 @@ pub fn cache(
 /// Deleting an article and changing a profile have no rule: they are rare and change most routes, so they outdate everything.
 fn rules() -> Invalidation {
     Invalidation::new()
-        .everything()
         .route("POST /articles", ["/articles", "/search", "/topics", "/profiles/{name}", "/user"])
         .route("PUT /articles/{slug}", ["/articles", "/articles/{slug}", "/search", "/topics"])
         .route("/articles/{slug}/favorite", ["/articles", "/articles/{slug}"])

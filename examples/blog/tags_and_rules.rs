@@ -14,7 +14,6 @@ const ON_STANDBY: [&str; 3] = ["/articles/{slug}/comments", "/profiles/{name}", 
 /// Edits and favourites are left to their tags, which keep the lists that do not show the article.
 pub fn invalidation() -> Invalidation {
     Invalidation::new()
-        .everything()
         .route("POST /articles", ["/articles", "/search", "/topics", "/profiles/{name}", "/user"])
         .route("DELETE /articles/{slug}", ["/{*page}"])
         .route("PUT /user", ["/{*page}"])

@@ -15,7 +15,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{sleep, timeout},
 };
-use tower_singleflight::{CacheTags, Handle, Identity, Invalidation, SingleflightLayer, backend::Redis};
+use tower_singleflight::{CacheTags, Handle, Identity, Invalidation, PurgeTags, SingleflightLayer, backend::Redis};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -61,9 +61,7 @@ pub fn cached(
     is_staff: fn(&HeaderMap) -> bool,
 ) -> (Router, Handle) {
     let invalidation = Invalidation::new()
-        .everything()
         .route("PUT /products/{id}", ["/products", "/products/{id}"])
-        .route("POST /account/reviews/{id}", ["/products/{id}/reviews", "/staff/reviews"])
         .route("POST /products/{id}/views", [])
         .route("POST /login", []);
     let singleflight = layer
@@ -76,7 +74,7 @@ pub fn cached(
         .verify(0.01)
         .cache_status(true);
 
-    // No timeout may interrupt a commit, so a write limits only its work before that, with `within`.
+    // A shared read outlives its client, so it needs a timeout inside the layer.
     let handler_timeout = from_fn(async |request: Request, next: Next| {
         if request.method().is_safe() {
             within(HANDLER_TIMEOUT, next.run(request)).await
@@ -177,25 +175,22 @@ async fn remove(Path(id): Path<u64>) {
     db::insert("products", (id, None::<String>));
 }
 
-async fn reviews(Path(id): Path<u64>) -> String {
+async fn reviews(Path(id): Path<u64>) -> (CacheTags, String) {
     let reviews = db::select::<(u64, String)>("reviews").into_iter();
-    reviews.filter_map(|(product, review)| (product == id).then_some(review)).collect()
+    let page = reviews.filter_map(|(product, review)| (product == id).then_some(review)).collect();
+    (CacheTags::new([format!("reviews:{id}")]), page)
 }
 
-async fn all_reviews() -> String {
-    db::select::<(u64, String)>("reviews").into_iter().map(|(product, review)| format!("{product}: {review}")).collect()
+async fn all_reviews() -> (CacheTags, String) {
+    let reviews = db::select::<(u64, String)>("reviews").into_iter();
+    (CacheTags::new(["reviews"]), reviews.map(|(product, review)| format!("{product}: {review}")).collect())
 }
 
-async fn add_review(Path(id): Path<u64>, headers: HeaderMap, text: String) -> Result<(), StatusCode> {
+/// A rule could not tell that this `{id}` is a product's, and would invalidate the reviews of all products.
+async fn add_review(Path(id): Path<u64>, headers: HeaderMap, text: String) -> Result<PurgeTags, StatusCode> {
     let name = user(&headers)?;
-    let text = within(HANDLER_TIMEOUT, moderate(text)).await?;
-    db::insert("reviews", (id, format!("{name}: {text}\n")));
-    Ok(())
-}
-
-/// Stands in for a call to another service, which could hang.
-async fn moderate(text: String) -> String {
-    text.trim().to_owned()
+    db::insert("reviews", (id, format!("{name}: {}\n", text.trim())));
+    Ok(PurgeTags::new([format!("reviews:{id}"), "reviews".to_owned()]))
 }
 
 async fn login(name: String) -> impl IntoResponse {
