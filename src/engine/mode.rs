@@ -14,9 +14,7 @@ use thiserror::Error;
 
 /// Whether a layer or a group shares results. The [rollout guide](crate::docs::rollout) explains how to move between modes.
 ///
-/// Writes invalidate in every mode, because other replicas may be in `On` mode. For the same reason, a layer keeps a write running
-/// for up to a minute after its client has left, and **a timeout outside the layer no longer ends it**, even in `Off`. Put a
-/// [timeout inside the layer](crate::docs::getting_started#timeouts).
+/// Writes invalidate in every mode, because other replicas may be in `On` mode.
 ///
 /// In `Off` and `Shadow`, a layer changes no headers, and uses neither `max_executions` nor the outage cache. A write
 /// still waits for its invalidation, and a layer with a `BodyKey` still reads the request body first.

@@ -233,7 +233,7 @@ impl Limits {
     /// Without this setting, the limit adapts to the load: up to 256 such requests continue, but when another cache miss starts,
     /// all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
     ///
-    /// Background refreshes and writes are each counted separately, with the same limit. A miss that holds a permit of
+    /// Background refreshes are counted separately, with the same limit. A miss that holds a permit of
     /// [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
     pub fn max_detached(mut self, calls: usize) -> Self {
         self.options.set_max_detached(calls);

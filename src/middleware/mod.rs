@@ -19,8 +19,8 @@
 //! - requests with `Cache-Control: no-store`, `Expect`, `If-Match` or `If-Unmodified-Since`;
 //! - protocol upgrades, and requests for an event stream unless the layer [shares streams](SingleflightLayer::share_streams).
 //!
-//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates the cached responses for its URI (see [`Invalidation`]). For the other
-//! pages that it changes, use [`Invalidation::everything`], [rules between routes](Invalidation::route), or [`CacheTags`].
+//! A successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates all cached responses of the layer (see [`Invalidation`]). To keep
+//! more hits, name the pages that it changes with [rules between routes](Invalidation::route), or with [`CacheTags`].
 //!
 //! The layer removes conditional and `Range` headers from the leader's request, because other clients need the full response. It
 //! then answers such requests itself, with 304 or 206.
@@ -41,8 +41,8 @@
 //! Layers with the same name and backend handle [share their keys and rules](crate::docs::caching#settings-per-route).
 //! If their settings differ:
 //!
-//! - `everything()` invalidates the responses of all clones when a write passes the clone that has this setting. Only a
-//!   rule on that same clone exempts a write.
+//! - A write invalidates the responses of all clones if it passes one that invalidates everything, as a clone does by default.
+//!   Only a rule on that same clone exempts the write.
 //! - `expiring()` applies to the writes that pass its clone, whichever clone has cached the responses.
 //! - A write uses the longest `settle` window of the clones that derive the same key for its URI.
 //! - A request that `body_key` classifies as a read invalidates nothing in outer layers either.

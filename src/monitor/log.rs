@@ -1,10 +1,5 @@
 //! Events for the log of the application. Without the feature `tracing`, they are dropped.
 
-use std::time::Duration;
-
-/// A write that outlives its client by this time is reported, because it probably hangs.
-pub(crate) const SLOW_DETACHED_WRITE: Duration = Duration::from_secs(5);
-
 /// Writes an event with a level of `tracing`, such as `WARN`, and a message.
 #[cfg(feature = "tracing")]
 macro_rules! log {

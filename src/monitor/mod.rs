@@ -80,7 +80,7 @@ pub(crate) use self::{
     },
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},
-    log::{SLOW_DETACHED_WRITE, is_logged, log, log_due, warn_of_setting},
+    log::{is_logged, log, log_due, warn_of_setting},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
     shadow::{ShadowMonitor, ShadowRoute},
     span::{CallerSpan, WorkTrace, in_current_span},

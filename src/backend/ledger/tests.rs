@@ -99,6 +99,8 @@ async fn older_result_is_judged_by_kind_delivery_and_use() {
                 (_, OnItsWay) | (false, Pending) => ".      .    .     .    .      .     .      .     .",
                 (true, Pending) =>                  "ask    ask  .     no   no     no    no     no    no",
                 (true, Acknowledged | Retried) =>   "no     no   .     no   no     no    no     no    no",
+                (false, Acknowledged) if kind == WriteKind::Unknown =>
+                                                    "stale  ask  .     no   no     short stands stale stale",
                 (false, Acknowledged) =>            "stale  ask  .     no   stale  short stands stale stale",
                 (false, Retried) =>                 "stale  ask  .     .    .      short stands stale stale",
             };

@@ -97,7 +97,7 @@ impl Redis {
 
     /// Waits, for at most `limit`, until other replicas have everything they need from this one: the results of running work,
     /// invalidations and purges (including those being retried), and lock releases. Meanwhile no request joins its streamed bodies.
-    /// The key of each recently failed [`Group::write`](crate::Group::write) is invalidated once more.
+    /// What a recent write of unknown outcome may have changed is invalidated once more.
     ///
     /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
     /// Otherwise other replicas run the work again, and a write whose client has left can commit without invalidating. Choose a

@@ -19,14 +19,14 @@
 #[must_use]
 pub struct CacheTags(Vec<String>);
 
-/// Purges the responses with these [tags](CacheTags) after a successful write, before its client receives the response.
+/// Purges the responses with these [tags](CacheTags) after a write with any status, before its client receives the response.
 ///
-/// The purge reaches all replicas, and covers the responses with the same host and layer name. A write that returns it counts as having
-/// a rule, so it replaces [`Invalidation::everything`](crate::Invalidation::everything), and in a layer with that setting it covers all
-/// hosts. Return `PurgeTags::default()` from a write that changes no other page.
+/// The purge reaches all replicas, and covers the responses with the same layer name: on all hosts, or under
+/// [`own_uri`](crate::Invalidation::own_uri) on that of the request. A write that returns it counts as having a rule, so it no longer
+/// invalidates everything. Return `PurgeTags::default()` from a write that changes no other page.
 ///
-/// A gRPC handler inserts it into the extensions of its reply. It then covers all hosts of that layer, provided that
-/// [`writes`](crate::GrpcSingleflightLayer::writes) or a [rule](crate::GrpcSingleflightLayer::rule) names the method.
+/// A gRPC handler inserts it into the extensions of its reply. It then covers all hosts of that layer, provided that the method is a
+/// [write](crate::GrpcSingleflightLayer::writes).
 ///
 /// ```
 /// # #[cfg(feature = "axum")] {

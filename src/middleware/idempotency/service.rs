@@ -43,13 +43,16 @@ use crate::{
         response::semantics::ResponseSemantics,
         writes::outliving::OuterWrites,
     },
-    monitor::{ExecutionResult, RequestOutcome, SLOW_DETACHED_WRITE, in_current_span},
+    monitor::{ExecutionResult, RequestOutcome, in_current_span},
 };
 
 static REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
 /// The time after which a waiting duplicate asks again. A dead replica sends no notice, and a notice can be lost.
 const CHECK: Duration = Duration::from_secs(1);
+
+/// A write that outlives its client by this time is reported, because it probably hangs.
+const SLOW_DETACHED_WRITE: Duration = Duration::from_secs(5);
 
 /// A body that stands still for this time is not buffered any further.
 const STALLED: Duration = Duration::from_secs(30);

@@ -35,7 +35,8 @@ use crate::{
 /// Coalesces identical unary gRPC calls, on one replica and across replicas.
 ///
 /// On the wire, a read-only call looks the same as one that writes or streams. The layer therefore coalesces only the
-/// [methods](Self::methods) that you list, and passes all others through.
+/// [methods](Self::methods) that you list, and passes all others through. Until you name the [`writes`](Self::writes), it takes each
+/// of those others for one, and invalidates all replies after it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -156,12 +157,12 @@ impl GrpcSingleflightLayer {
     /// Adds methods that write, in the same form as [`methods`](Self::methods). Such a call invalidates all cached replies of the gRPC layers
     /// with this name, on all replicas, unless it has a [rule](Self::rule) or returns [`PurgeTags`](crate::PurgeTags).
     ///
-    /// This is the counterpart of [`Invalidation::everything`](crate::Invalidation::everything). The client receives the call's status
-    /// only after the purge, and the handler continues for up to a minute if the client leaves or its deadline passes. A rejected call
-    /// purges nothing. After an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome) without a rule or tags, all replies
-    /// expire.
+    /// If no clone of a server's layer has this setting or a rule, each method that none of them shares is a write, except health checks
+    /// and reflection. That default needs `Redis` or `Memory`.
     ///
-    /// A call whose client leaves while it still streams its messages is cancelled, as without the layer, and its outcome is unknown.
+    /// The client receives the call's status only after the purge, unless the call is [refused](crate::docs::invalidation#which-writes-count).
+    /// If the client leaves or its deadline passes, the call ends as it does without the layer, and its
+    /// [outcome is unknown](crate::docs::invalidation#writes-of-unknown-outcome).
     ///
     /// **Name each write.** A method that this layer or a clone shares is never such a write, but a pattern also matches the reads that
     /// they do not list, and each of those calls would empty the cache. All replicas need this setting.
@@ -186,12 +187,12 @@ impl GrpcSingleflightLayer {
     /// Adds a rule: a call of the method `write` invalidates all cached replies of the methods in `reads`, on all replicas.
     ///
     /// Paths have the same form as in [`methods`](Self::methods), and a method that is listed there never counts as a write. The client
-    /// receives the call's status only after the purge. A rejected call purges nothing, and a call that may have committed before it
+    /// receives the call's status only after the purge. A refused call purges only its tags, and a call that may have committed before it
     /// failed has an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome). The layer logs a warning
     /// if a call shows that a path is probably misspelt.
     ///
     /// The call's [`PurgeTags`](crate::PurgeTags) apply in addition. The rule takes the place of [`writes`](Self::writes), even after an
-    /// unknown outcome, so `reads` must be complete.
+    /// unknown outcome, so `reads` must be complete. With the first rule, other methods are no longer writes by default, so name them too.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};

@@ -256,8 +256,7 @@ impl<M> SingleflightLayer<M> {
     /// Without this setting, an HTTP/2 request looks like one that a server has received, so all upstreams on `localhost` and
     /// private IP addresses share their responses.
     ///
-    /// Put retries and rate limiters for writes outside the layer. It keeps a write running after its caller has left, so from
-    /// inside they would still send a cancelled request.
+    /// By default, a write then invalidates only its [own URI](Invalidation::own_uri).
     ///
     /// A layer on the server does not treat an outgoing layer as an inner layer, even if a handler forwards its request.
     ///
@@ -300,7 +299,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| names.into_iter().for_each(|name| config.cache.extensions.declare(name.as_ref())))
     }
 
-    /// Sets which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates: see [`Invalidation`].
+    /// Sets which cached responses a successful `POST`, `PUT`, `PATCH` or `DELETE` invalidates. By default, all of them: see [`Invalidation`].
     pub fn invalidation(self, invalidation: Invalidation) -> Self {
         self.set(|config| config.invalidation = invalidation)
     }
@@ -384,7 +383,7 @@ impl<M> SingleflightLayer<M> {
     /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
     ///
     /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
-    /// during a background refresh, and after the leading request or a write has been dropped. With this setting, early refreshes
+    /// during a background refresh, and after the leading request has been dropped. With this setting, early refreshes
     /// run in the background too. `scope` is called within each request that may lead, but the future it returns runs only if the
     /// inner service does. That future must await the call.
     ///
@@ -406,7 +405,7 @@ impl<M> SingleflightLayer<M> {
     /// });
     /// ```
     ///
-    /// For a write, `scope` is called only when its client leaves, or when an `IdempotencyLayer` inside this layer starts its task.
+    /// For a write, `scope` is called only when an `IdempotencyLayer` inside this layer starts its task.
     /// If it panics then, the write continues without the context. With `panic = "abort"`, it is not called for writes.
     ///
     /// Any value that the response depends on, such as a tenant, must also be part of the [key](Self::key).

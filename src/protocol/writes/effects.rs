@@ -19,6 +19,9 @@ pub const GRACE: Duration = Duration::from_secs(1);
 /// Added to the fresh time of a provisional result. With less, the first executions after a write would follow each other too closely.
 const MARGIN: Duration = Duration::from_millis(200);
 
+/// Without any lifetime, a result would look like one for waiting callers only, which replaces no error.
+const SHORTEST: Duration = Duration::from_micros(1);
+
 /// What a write does to the results from before it. The numbers are those of `write.lua`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
@@ -43,8 +46,7 @@ pub struct Expiry {
 
 impl Expiry {
     /// Returns the effect of both.
-    #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub(in crate::protocol) fn and(self, other: Self) -> Self {
         Self { at: self.at.min(other.at), keeps_stale: self.keeps_stale && other.keeps_stale }
     }
 }
@@ -162,8 +164,10 @@ impl Writes {
             let fresh = if kind == WriteKind::Unknown { age.max(GRACE) } else { age.saturating_add(MARGIN) };
             // An expiry promises that no caller waits.
             let stale = if kind == WriteKind::Expired { lifetimes.stale } else { Duration::ZERO };
-            // Without a TTL, the stale window is all the time in which the result is returned.
-            let stale = if lifetimes.fresh.is_zero() { stale.max(lifetimes.stale.min(fresh)) } else { stale };
+            // Without a TTL, the stale window is all the time in which the result is returned. A further failure of the series could not
+            // end that window, so the result then only replaces errors.
+            let returned = if kind == WriteKind::Unknown { SHORTEST } else { fresh };
+            let stale = if lifetimes.fresh.is_zero() { stale.max(lifetimes.stale.min(returned)) } else { stale };
             Lifetimes { fresh: lifetimes.fresh.min(fresh), stale, keep: lifetimes.total() }
         })
     }
@@ -181,8 +185,7 @@ pub fn derived_fresh_time(fresh: Duration, age: Duration) -> Duration {
 pub fn expire(record: RecordInfo, expiry: Expiry, now: Instant) -> RecordInfo {
     let RecordInfo { fence, age, lifetimes } = record;
     let fresh = age.saturating_add(expiry.at.since(now)).saturating_sub(now.since(expiry.at));
-    // Without any lifetime, it would look like a result for waiting callers only, which replaces no error.
-    let fresh = fresh.max(Duration::from_micros(1)).min(lifetimes.fresh);
+    let fresh = fresh.min(lifetimes.fresh).max(lifetimes.usable().min(SHORTEST));
     let age = if expiry.at <= now { age.max(fresh) } else { age };
     let stale = if expiry.keeps_stale { lifetimes.stale } else { Duration::ZERO };
     RecordInfo { fence, age, lifetimes: Lifetimes { fresh, stale, keep: lifetimes.total() } }

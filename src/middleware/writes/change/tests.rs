@@ -115,10 +115,12 @@ async fn cancelled_changes_invalidate_once_a_second() {
         is_cached(&app, URI).await;
         assert!(!put(&app, SECOND / 20).await);
     }
-    sleep(2 * SECOND).await;
-    assert!(!is_cached(&app, URI).await);
     let invalidations = invalidations.load(Ordering::Relaxed);
     assert!((4..=6).contains(&invalidations), "{invalidations} in 5 s");
+
+    is_cached(&app, URI).await;
+    sleep(2 * SECOND).await;
+    assert!(!is_cached(&app, URI).await);
 }
 
 /// Fails if the invalidation is cancelled when its client stops waiting for it.
