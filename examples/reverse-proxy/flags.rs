@@ -105,7 +105,7 @@ pub struct Flags {
     /// Invalidate all paths below one that is deleted or moved.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub collections: Option<bool>,
-    /// Let a write without a rule outdate all cached responses, also where the proxy follows the upstream's caching headers.
+    /// Let a write without a rule outdate all cached responses.
     #[arg(long)]
     pub invalidate_everything: bool,
     /// A rule that names the routes which a write outdates, such as 'PUT /items/{id}=/items,/items/{id}'. The list may be empty.

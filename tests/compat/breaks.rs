@@ -55,13 +55,17 @@ pub const FILES: &[Break] = &[
     allow(r#"{ "mode": { "off": false } }"#, &["`mode = { off = false }`", "`\"off\"`"]),
 ];
 
-/// The defaults that share less, because they could give a client another one's response.
+/// The defaults that could give a client another one's response or an outdated one, or change what a write does.
 pub const DEFAULTS: &[Break] = &[
     allow("pages of the release are misses", &["starts cold", "`mode(Mode::Shadow)`"]),
     allow("headers are in the key", &["a header that splits a page", "`ignore_headers`"]),
     allow("unknown extensions bypass", &["an extension that is equal", "`ignore_extensions`"]),
     allow("a clone's gRPC methods replace", &["first `methods` on a clone"]),
     allow("outgoing calls without a host", &["`outgoing()`", "`key.part(address)`"]),
+    allow("a write ends with its client", &["ends when its client leaves", "`Group::write`", "spawned task"]),
+    allow("a write invalidates everything", &["an empty rule", "`Invalidation::new().own_uri()`", "`writes`"]),
+    allow("a parameter binds behind the same segment", &["`purge_all`", "follows different segments"]),
+    allow("a 4xx invalidates", &["402 or 409", "`PurgeTags` count at any status"]),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {

@@ -112,7 +112,7 @@ async fn invented_names_are_bounded() {
 #[tokio::test(start_paused = true)]
 async fn invented_names_suppress_no_other_kind() {
     let log = Log::install();
-    let app = cached(layer());
+    let app = cached(layer().outgoing());
     for number in 0..50 {
         send(&app, get_with(URI, "cookie", &format!("invented{number}=1"))).await;
     }

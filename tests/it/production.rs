@@ -43,7 +43,7 @@ async fn hung_reads_delay_other_misses_by_the_timeout_of_the_handler() {
     }
 }
 
-/// Fails if a timeout ends a write in its commit, which the database then applies after the invalidation.
+/// The timeout ends a write in its commit, which the database applies 15 s later. Fails if the page then stays for its TTL.
 #[tokio::test(start_paused = true)]
 async fn commit_that_outlasts_both_timeouts_leaves_no_page_outdated() {
     let version = Calls::default();
@@ -62,7 +62,7 @@ async fn commit_that_outlasts_both_timeouts_leaves_no_page_outdated() {
     assert_eq!(send(&app, request("POST", "/save", &[], ())).await.status(), StatusCode::GATEWAY_TIMEOUT);
     sleep(secs(14)).await;
     assert_eq!(text(send(&app, get("/page")).await).await, "0");
-    sleep(secs(2)).await;
+    sleep(secs(6)).await;
     assert_eq!(text(send(&app, get("/page")).await).await, "1");
 }
 

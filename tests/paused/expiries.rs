@@ -66,7 +66,7 @@ impl Shop {
     async fn write(&self, path: &str, writes: &[(u16, u32)]) {
         for &(status, pause) in writes {
             self.writes.fetch_add(1, Relaxed);
-            let request = Request::put(path).extension(status).body(Body::empty()).unwrap();
+            let request = Request::put(path).header("x-status", status).body(Body::empty()).unwrap();
             assert_eq!(self.app.clone().oneshot(request).await.unwrap().status(), status);
             sleep(pause * MS).await;
         }
@@ -90,13 +90,14 @@ impl Shop {
 
 fn app(layer: SingleflightLayer, writes: Arc<AtomicU64>) -> Router {
     let handler = async move |request: Request| {
-        let mut response = Response::builder().status(request.extensions().get().copied().unwrap_or(OK));
+        let status = request.headers().get("x-status").map_or(OK, |status| status.to_str().unwrap().parse().unwrap());
+        let mut response = Response::builder().status(status);
         if request.uri() == "/variant" {
             response = response.header("vary", "accept-language");
         }
         response.body(Body::from(writes.load(Relaxed).to_string())).unwrap()
     };
-    let invalidation = Invalidation::new().route("/rule", ["/list"]).expiring();
+    let invalidation = Invalidation::new().own_uri().route("/rule", ["/list"]).expiring();
     Router::new()
         .fallback(handler)
         .layer(layer.ttl(100 * STALE).stale_while_revalidate(STALE).invalidation(invalidation))

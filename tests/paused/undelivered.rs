@@ -103,7 +103,8 @@ async fn drain_reports_a_write_that_outlives_it() {
     let layer = SingleflightLayer::new(redis.clone(), "shop").ttl(LONG).invalidation(Invalidation::new().everything());
     let app = Router::new().route("/", put(pending::<()>)).layer(layer);
 
-    timeout(MOMENT, app.oneshot(Request::put("/").body(Body::empty()).unwrap())).await.unwrap_err();
+    let mut write = app.oneshot(Request::put("/").body(Body::empty()).unwrap());
+    timeout(MOMENT, &mut write).await.unwrap_err();
     assert_eq!(drained(&redis, BUDGET, &log).await, [1]);
 }
 

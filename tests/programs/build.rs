@@ -150,7 +150,11 @@ fn configure(program: &Program, layer: SingleflightLayer, settings: &[Setting]) 
         Setting::Limit(Limit::Plain(limit)) => layer.max_executions(limit),
         Setting::Limit(Limit::Named(limit)) => layer.max_executions(ExecutionLimit::named(format!("db{limit}"), limit)),
         Setting::Invalidation(program::Invalidation { everything, rule }) => {
-            let mut invalidation = if everything { Invalidation::new().everything() } else { Invalidation::new() };
+            let mut invalidation = match everything {
+                Some(true) => Invalidation::new().everything(),
+                Some(false) => Invalidation::new().own_uri(),
+                None => Invalidation::new(),
+            };
             if let Some((write, read)) = rule {
                 invalidation = invalidation.route(&program.path(write, "{id}"), [&*program.target(read)]);
             }

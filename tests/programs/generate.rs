@@ -202,7 +202,7 @@ fn setting(focus: usize, resource: Option<usize>) -> BoxedStrategy<Setting> {
         1 => select(CREDENTIALS).prop_map(Identity::PartitionBy),
     ];
     let limit = select(&[Limit::Plain(8), Limit::Plain(1), Limit::Named(8), Limit::Named(1)][..]);
-    let invalidation = (any::<bool>(), option::of((own.clone(), 0..RESOURCES.len())));
+    let invalidation = (option::of(weighted(0.25)), option::of((own.clone(), 0..RESOURCES.len())));
 
     let mut kinds = vec![
         (3, select(&[600, 5, 0][..]).prop_map(Setting::Ttl).boxed()),

@@ -126,13 +126,17 @@ pub fn changes(program: &Program, write: &Call, read: &Call) -> bool {
     }
 
     // Only a layer's own rule replaces its `everything`, but the rules of all layers with its name apply.
-    if passed.iter().any(|own| own.everything && own.rule.is_none_or(|(source, _)| source != write.resource)) {
+    if passed
+        .iter()
+        .any(|own| own.everything != Some(false) && own.rule.is_none_or(|(source, _)| source != write.resource))
+    {
         return true;
     }
     let base = Layer { name: None, settings: Vec::new(), body_key: false };
     let mut rules = program.layers().chain([&base]).filter_map(|layer| of_same_name(layer)?.rule);
+    // The id of one resource says nothing about that of another.
     rules.any(|rule| rule == (write.resource, read.resource))
-        && (write.id == read.id || program.ignores_id(read.resource))
+        && (write.resource != read.resource || write.id == read.id || program.ignores_id(read.resource))
 }
 
 /// Returns whether the settings are also true of the authentication on a path, which counts as the handler of the layer in front of it.

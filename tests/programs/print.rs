@@ -108,7 +108,8 @@ fn settings(program: &Program, settings: &[Setting]) -> String {
             format!(".max_executions(ExecutionLimit::named(\"db{limit}\", {limit}))")
         }
         Setting::Invalidation(Invalidation { everything, rule }) => {
-            let everything = if everything { ".everything()" } else { "" };
+            let everything =
+                everything.map_or("", |everything| if everything { ".everything()" } else { ".own_uri()" });
             let route =
                 |(write, read)| format!(".route({:?}, [{:?}])", program.path(write, "{id}"), program.target(read));
             format!(".invalidation(Invalidation::new(){everything}{})", rule.map(route).unwrap_or_default())

@@ -99,7 +99,8 @@ pub enum Limit {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Invalidation {
-    pub everything: bool,
+    /// `everything()`, `own_uri()`, or neither.
+    pub everything: Option<bool>,
     /// A write to the first resource changes the second one.
     pub rule: Option<(usize, usize)>,
 }

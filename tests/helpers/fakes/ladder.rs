@@ -77,6 +77,7 @@ pub fn layer(backend: &(impl Backend + Clone), name: &str, invalidation: Invalid
 
 pub fn rules() -> Invalidation {
     Invalidation::new()
+        .own_uri()
         .route("/articles/{slug}/favorite", ["/articles", "/articles/{slug}"])
         .route("PUT /user", ["/profiles/{name}", "/articles/{*rest}"])
         .route("/login", [])
@@ -126,7 +127,7 @@ pub async fn each_step_outdates_what_it_names(backends: &[impl Backend + Clone; 
         ("POST", "/cafe", &["/about"]),
         ("POST", "/team", &["/about"]),
         ("POST", "/ping", &[]),
-        ("POST", "/refused", &[]),
+        ("POST", "/refused", &["/about"]),
     ] {
         let mut outdated = outdated_by(&reader, send(&writer, method, uri)).await;
         // A slug with a slash has the same tag as the path that it spells.
@@ -151,7 +152,7 @@ pub async fn everything_spares_other_layers_and_groups(backends: &[impl Backend 
 pub async fn rules_work_beside_replicas_without_them(backends: &[impl Backend + Clone; 2]) {
     let site = Site::default();
     let new = site.behind(layer(&backends[0], "deploy", rules().everything()));
-    let old = site.behind(layer(&backends[1], "deploy", Invalidation::new()));
+    let old = site.behind(layer(&backends[1], "deploy", Invalidation::new().own_uri()));
     for (page, stores, reads, write) in [
         ("/articles?1", &old, &new, "/articles/a/favorite"),
         ("/profiles/ada", &old, &new, "/other"),

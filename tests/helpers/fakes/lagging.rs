@@ -59,8 +59,8 @@ impl Origin {
     async fn handle(self, request: Request) -> Response {
         if let Some(end) = request.headers().get("end") {
             assert_ne!(end, "panic");
-            return (StatusCode::from_bytes(end.as_bytes()).unwrap(), Extension(PurgeTags::new(["item"])))
-                .into_response();
+            let tags = (end != "404").then(|| Extension(PurgeTags::new(["item"])));
+            return (StatusCode::from_bytes(end.as_bytes()).unwrap(), tags, ()).into_response();
         }
 
         self.state().recent_write = request.extensions().get().copied();
@@ -161,6 +161,20 @@ pub async fn failed_write_expires_a_page_that_still_replaces_errors(replicas: &[
     };
     // The tag belongs to the layer, and each page has its own.
     tokio::join!(scenario(PAGES[0]), scenario(PAGES[1]), scenario(PAGES[2]), scenario(PAGES[3]));
+}
+
+/// Fails if a client that checks after its write has failed receives the old page, as a hit or stale.
+pub async fn failed_write_is_visible_immediately(replicas: &[impl Backend + Clone; 2]) {
+    for page in PAGES {
+        let origin = Origin::default();
+        let layer = |replica| layer(replica, "checked", page).stale_while_revalidate(HOUR);
+        let [writer, reader] = replicas.each_ref().map(|replica| origin.behind(&layer(replica)));
+        warm(&origin, &reader, page).await;
+
+        origin.database.write(Duration::ZERO);
+        write(&writer, "504").await;
+        assert_eq!(read(&writer, page).await, Some(1), "{page}");
+    }
 }
 
 /// Fails if an expired page is not served stale, is not refreshed, or comes back after a removal.

@@ -88,7 +88,7 @@ async fn first_methods_of_a_clone_replace_the_inherited_ones() {
         (from_file(clone(), file()), "Unary Stream Two"),
         (from_file(clone(), file()).methods(["/a.A/One"]), "One Two"),
     ] {
-        let app = cached(layer);
+        let app = cached(layer.writes(["/a.A/Set"]));
         let mut listed = Vec::new();
         for method in ["Unary", "Stream", "One", "Two"] {
             let mut call = say_hello("ada");

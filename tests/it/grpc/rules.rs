@@ -63,11 +63,11 @@ async fn write_outdates_its_targets_before_its_status() {
     }
 }
 
-/// Fails if a call that fails on the server removes its targets or leaves them, or if a window ignores a rule between methods.
+/// Fails if a call that fails on the server leaves its targets or expires them only once, or if a window ignores a rule between methods.
 #[tokio::test(start_paused = true)]
 async fn failed_call_expires_its_targets_and_settle_repeats_them() {
     for (code, settle, expected) in
-        [("14", 0, [false, true]), ("7", 0, [false, false]), ("0", 0, [true, false]), ("0", 10, [true, true])]
+        [("14", 0, [true, true]), ("7", 0, [false, false]), ("0", 0, [true, false]), ("0", 10, [true, true])]
     {
         let layer = GrpcSingleflightLayer::new(Memory::new(), "shop")
             .methods(["/shop.Prices/Get*"])

@@ -16,8 +16,8 @@ use http_body_util::channel::Channel;
 use tokio::time::{sleep, timeout};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
-use tower::{service_fn, util::MapRequestLayer};
-use tower_singleflight::{BodyKey, GrpcSingleflightLayer, Invalidation, Mode, SingleflightLayer, backend::Memory};
+use tower::service_fn;
+use tower_singleflight::{GrpcSingleflightLayer, Mode, SingleflightLayer, backend::Memory};
 
 use super::support::{layer, message, millis, ok, received, request, say_hello};
 use crate::http::support::{get, is_hit, secs, send, spawn};
@@ -98,38 +98,24 @@ fn caching() -> GrpcSingleflightLayer {
 }
 
 fn pages() -> SingleflightLayer {
-    SingleflightLayer::new(Memory::new(), "pages").ttl(secs(600)).invalidation(Invalidation::new().everything())
+    SingleflightLayer::new(Memory::new(), "pages").ttl(secs(600))
 }
 
-/// Fails if a handler that the layer keeps running commits a part of an upload, or if a complete upload is cancelled.
+/// Fails if a handler commits after its client has left, which it does not without the layer, or if a cached reply survives the call.
 #[tokio::test(start_paused = true)]
-async fn write_continues_only_with_a_complete_upload() {
+async fn write_ends_with_its_client() {
     for end in [End::Complete, End::ResetFirst, End::ClosedLater] {
-        let expected = ((end == End::Complete).then_some(3), false);
         for mode in [Mode::On, Mode::Shadow, Mode::Off] {
             let listed = || caching().writes([IMPORT]).mode(mode);
-            assert_eq!(import(|app| app.layer(listed()), end).await, expected, "{end:?} {mode:?}");
-            assert_eq!(import(|app| app.layer(listed()).layer(pages()), end).await, expected, "{end:?} {mode:?}");
-        }
-        let ruled = caching().rule(IMPORT, ["/hello.Greeter/Say*"]);
-        assert_eq!(import(|app| app.layer(ruled.clone()), end).await, expected, "{end:?}");
-    }
-}
-
-/// Fails if a layer for HTTP, which takes any call for a write, commits a part of an upload, with or without a gRPC layer inside it.
-#[tokio::test(start_paused = true)]
-async fn http_layer_continues_a_call_only_with_a_complete_upload() {
-    // With another body than axum's, only the gRPC layer can watch the upload.
-    let as_on_tonic = MapRequestLayer::new(|call: Request| call.map(tonic::body::Body::new));
-
-    for end in [End::Complete, End::ResetFirst, End::ClosedLater] {
-        for mode in [Mode::On, Mode::Shadow, Mode::Off] {
-            let committed = [
-                import(|app| app.layer(pages().mode(mode)), end).await.0,
-                import(|app| app.layer(pages().mode(mode).body_key(BodyKey::digest())), end).await.0,
-                import(|app| app.layer((as_on_tonic.clone(), pages(), caching().mode(mode))), end).await.0,
+            let ruled = caching().rule(IMPORT, ["/hello.Greeter/Say*"]).mode(mode);
+            let results = [
+                import(|app| app.layer(caching().mode(mode)), end).await,
+                import(|app| app.layer(listed()), end).await,
+                import(|app| app.layer(listed()).layer(pages()), end).await,
+                import(|app| app.layer(ruled.clone()), end).await,
             ];
-            assert_eq!(committed, [(end == End::Complete).then_some(3); 3], "{end:?} {mode:?}");
+            assert_eq!(results, [(None, false); 4], "{end:?} {mode:?}");
+            assert_eq!(import(|app| app.layer(pages().mode(mode)), end).await.0, None, "{end:?} {mode:?}");
         }
     }
 }

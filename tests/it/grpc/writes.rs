@@ -1,4 +1,4 @@
-//! The setting `writes`, and the `PurgeTags` of a call.
+//! Which calls are writes, the setting `writes`, and the `PurgeTags` of a call.
 
 use std::time::Duration;
 
@@ -58,7 +58,8 @@ fn answer(body: &Bytes, execution: usize) -> Response {
         "plain" => ok(""),
         "tags" => (tags(), ok("")).into_response(),
         "no tags" => (PurgeTags::default(), ok("")).into_response(),
-        "refused" => (tags(), status("7")).into_response(),
+        "refused" => status("7"),
+        "refused with tags" => (tags(), status("7")).into_response(),
         "fails" => status("14"),
         "fails with tags" => (tags(), status("14")).into_response(),
         "fails after its tags" => (tags(), response(&METADATA, "", &[("grpc-status", "13")])).into_response(),
@@ -119,11 +120,12 @@ fn from_file(layer: GrpcSingleflightLayer) -> GrpcSingleflightLayer {
 /// Fails if the status overtakes the purge, if tags miss another host, or if tags or a rule do not narrow the write.
 #[tokio::test(start_paused = true)]
 async fn write_invalidates_before_its_status() {
-    let cases: [(Set, _, _); 10] = [
+    let cases: [(Set, _, _); 11] = [
         (listed, "plain", ALL),
         (from_file, "plain", ALL),
         (listed, "tags", TAGGED),
         (listed, "no tags", NONE),
+        (listed, "refused with tags", TAGGED),
         (listed, "refused", NONE),
         (ruled, "tags", TAGGED_AND_LISTS),
         (both, "plain", LISTS),
@@ -139,20 +141,61 @@ async fn write_invalidates_before_its_status() {
     }
 }
 
-/// Fails if a client that leaves during the commit cancels the purge, or widens it although the handler names its tags.
+/// Fails if a client that leaves during the commit cancels the purge, or widens it beyond the rule. Its tags are unknown.
 #[tokio::test(start_paused = true)]
 async fn write_invalidates_after_its_client_has_left() {
-    for (text, expected) in [("plain", ALL), ("tags", TAGGED)] {
-        let [writer, reader] = replicas(listed);
+    let cases: [(Set, _); 2] = [(listed, ALL), (ruled, LISTS)];
+    for (set, expected) in cases {
+        let [writer, reader] = replicas(set);
         let leave = async {
-            timeout(millis(500), write(&writer, SET, text)).await.unwrap_err();
-            sleep(secs(3)).await;
+            timeout(millis(500), write(&writer, SET, "tags")).await.unwrap_err();
+            sleep(millis(1)).await;
         };
-        assert_eq!(outdated_by(&reader, leave).await, expected, "{text}");
+        assert_eq!(outdated_by(&reader, leave).await, expected);
     }
 }
 
-/// Fails if a failed write leaves replies fresh, removes them instead of letting them expire, or ignores its rule or tags.
+/// Fails if a probe, a browser or a shared method empties the cache, or if the default applies beside a rule, to a client or to a custom backend.
+#[tokio::test(start_paused = true)]
+async fn method_that_no_clone_shares_is_a_write_by_default() {
+    let base = base(Memory::new());
+    let reader = shop(&base.clone().methods([GET, LIST]));
+    let orders = shop(&base.methods(["/shop.Orders/Find"]));
+    for (method, expected) in [
+        ("/shop.Orders/Place", ALL),
+        ("/shop.Orders/Find", NONE),
+        (GET, NONE),
+        ("/grpc.health.v1.Health/Check", NONE),
+        ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", NONE),
+    ] {
+        assert_eq!(outdated_by(&reader, write(&orders, method, "plain")).await, expected, "{method}");
+    }
+    let scrape = http_support::request("GET", "http://a.test/metrics", &[], message("plain"));
+    assert_eq!(outdated_by(&reader, send(&orders, scrape)).await, NONE);
+    assert_eq!(outdated_by(&reader, write(&orders, SET, "tags")).await, TAGGED);
+
+    let with_rule = layer(Memory::new()).rule("/shop.Prices/Import", []);
+    for layer in [with_rule, layer(Memory::new()).outgoing(), layer(FaultyBackend::on(&Memory::new()))] {
+        let app = shop(&layer);
+        assert_eq!(outdated_by(&app, write(&app, SET, "plain")).await, NONE);
+    }
+}
+
+/// Fails if a code such as `ALREADY_EXISTS` or `ABORTED` counts as a refusal, or if a stranger's refused call costs the cache.
+#[tokio::test(start_paused = true)]
+async fn only_seven_codes_are_refusals() {
+    let mut refusals = Vec::new();
+    for code in ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"] {
+        let layer = layer(Memory::new());
+        let writer = server(&layer, &Calls::default(), move |_, _, _| status(code));
+        if outdated_by(&shop(&layer), write(&writer, SET, "")).await != ALL {
+            refusals.push(code);
+        }
+    }
+    assert_eq!(refusals, ["3", "5", "7", "8", "11", "12", "16"]);
+}
+
+/// Fails if a failed write leaves replies fresh, expires them only once, or ignores its rule or tags.
 #[tokio::test(start_paused = true)]
 async fn write_of_unknown_outcome_expires_its_replies() {
     let cases: [(Set, _, _); 4] = [
@@ -163,7 +206,7 @@ async fn write_of_unknown_outcome_expires_its_replies() {
     ];
     for (set, text, expected) in cases {
         let [writer, reader] = replicas(set);
-        assert_eq!(outdated_by(&reader, write(&writer, SET, text)).await, NONE, "{text}");
+        assert_eq!(outdated_by(&reader, write(&writer, SET, text)).await, expected, "{text}");
         assert_eq!(outdated_by(&reader, sleep(secs(2))).await, expected, "{text}");
     }
 }
@@ -240,7 +283,8 @@ async fn write_spares_other_layers_and_groups() {
 /// Fails if a job cannot apply `writes`, or if its error names a setting that only HTTP has.
 #[tokio::test(start_paused = true)]
 async fn job_applies_writes_through_the_handle() {
-    let error = layer(Memory::new()).handle().apply_rules(Method::POST, SET).await.unwrap_err();
+    let error =
+        ruled(layer(Memory::new())).handle().apply_rules(Method::POST, "/shop.Prices/Import").await.unwrap_err();
     assert!(error.to_string().contains("`writes`"), "{error}");
 
     let layer = listed(layer(Memory::new()));

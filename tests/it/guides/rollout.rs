@@ -11,5 +11,5 @@ pub fn roll_out(layer: SingleflightLayer, mut flag: watch::Receiver<Mode>) -> Si
             handle.set_mode(*flag.borrow_and_update());
         }
     });
-    layer // put your timeouts inside it, because one outside ends no write
+    layer
 }

@@ -195,7 +195,7 @@ fn request_for(method: &str, path: &str, has_host_header: bool) -> Request {
 /// Fails if `Location` or a further URI is invalidated without the prefix of the nested router, or for another tenant.
 #[tokio::test(start_paused = true)]
 async fn change_below_a_nested_router_invalidates_further_uris() {
-    let layer = layer().invalidation(Invalidation::new().also(|head| {
+    let layer = layer().invalidation(Invalidation::new().own_uri().also(|head| {
         let path = head.extensions.get::<OriginalUri>().unwrap().path();
         path.rsplit_once('/').and_then(|(list, _)| list.parse::<Uri>().ok())
     }));

@@ -1,23 +1,22 @@
-//! Cached responses after a request that changes something, and after `Handle::invalidate`.
+//! The URIs that a write invalidates under `own_uri()`, and cached responses after `Handle::invalidate`.
 
 use axum::{Router, extract::Request, response::IntoResponse};
 use http::{StatusCode, Uri, request::Parts};
-use tokio::time::{Instant, sleep, sleep_until};
-use tower_singleflight::{BypassReason, Identity, Invalidation, Limits, Outcome, SingleflightLayer, backend::Memory};
+use tokio::time::sleep;
+use tower_singleflight::{BypassReason, Identity, Invalidation, Outcome, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{
-    self, Calls, app, caching_fleet, get, get_with, head, is_hit, is_stale, join_all, millis, outcome, request, secs,
-    send, spawn, text,
+    self, Calls, app, get, get_with, head, join_all, millis, outcome, own_uri, request, secs, send, spawn, text,
 };
 
 const URI: &str = "http://a.test/item/7";
 
 fn layer() -> SingleflightLayer {
-    support::layer().ttl(secs(60))
+    support::layer().ttl(secs(60)).invalidation(own_uri())
 }
 
 fn fleet(calls: &Calls) -> [Router; 2] {
-    caching_fleet(calls, respond)
+    support::fleet(|layer| layer.ttl(secs(60)).invalidation(own_uri()), calls, respond)
 }
 
 /// Responds with the number of the call, and with the status and `Location` that the request contains. Varies on the
@@ -50,10 +49,10 @@ async fn change_invalidates_its_uri_on_all_replicas() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_change_or_read_invalidates_nothing() {
-    let failed = [("POST", "400"), ("PUT", "500"), ("DELETE", "404")];
+async fn refused_change_or_read_invalidates_nothing() {
+    let refused = [("POST", "400"), ("PUT", "422"), ("DELETE", "404")];
     let reads = [("OPTIONS", "200"), ("QUERY", "200"), ("PROPFIND", "207"), ("TRACE", "200")];
-    for (method, status) in failed.into_iter().chain(reads) {
+    for (method, status) in refused.into_iter().chain(reads) {
         let [here, there] = fleet(&Calls::default());
         get_text(&here, URI).await;
         send(&here, change(method, URI, &[("x-status", status)])).await;
@@ -166,14 +165,14 @@ fn lists(head: &Parts) -> Vec<Uri> {
     vec![format!("{list}?all").parse().unwrap(), format!("https://www.b.test{list}").parse().unwrap()]
 }
 
-/// Fails if only one form of the URI is invalidated, or if a failed change invalidates.
+/// Fails if only one form of the URI is invalidated, or if a refused change invalidates.
 #[tokio::test(start_paused = true)]
 async fn successful_change_invalidates_further_uris() {
     let reads = || [get_with("/item?all", "host", "a.test"), get("http://www.b.test/item")];
-    let app = app(&layer().invalidation(Invalidation::new().also(lists)), &Calls::default(), respond);
+    let app = app(&layer().invalidation(own_uri().also(lists)), &Calls::default(), respond);
     let relative = change("PUT", "/item/7", &[("host", "a.test")]);
-    let failing = change("PUT", "/item/7", &[("host", "a.test"), ("x-status", "500")]);
-    for (change, invalidates) in [(relative, true), (change("PUT", URI, &[]), true), (failing, false)] {
+    let refused = change("PUT", "/item/7", &[("host", "a.test"), ("x-status", "403")]);
+    for (change, invalidates) in [(relative, true), (change("PUT", URI, &[]), true), (refused, false)] {
         for request in reads() {
             send(&app, request).await;
         }
@@ -189,50 +188,15 @@ async fn successful_change_invalidates_further_uris() {
 /// Fails if the further URIs are invalidated only while the client waits.
 #[tokio::test(start_paused = true)]
 async fn change_invalidates_further_uris_after_its_client_has_left() {
-    let app = app(&layer().invalidation(Invalidation::new().also(lists)), &Calls::default(), respond);
+    let app = app(&layer().invalidation(own_uri().also(lists)), &Calls::default(), respond);
     let list = "http://a.test/item?all";
     get_text(&app, list).await;
     let changing = spawn(&app, change("PUT", URI, &[]));
     sleep(millis(500)).await;
     changing.abort();
     assert!(changing.await.unwrap_err().is_cancelled());
-    sleep(secs(1)).await;
+    sleep(millis(1)).await;
     assert_eq!(outcome(&send(&app, get(list)).await), Outcome::Led);
-}
-
-/// A client can send a `DELETE` and leave before it is refused. Fails if that invalidates the cached response.
-#[tokio::test(start_paused = true)]
-async fn failed_change_invalidates_nothing_after_its_client_has_left() {
-    for (status, invalidates) in [("401", false), ("500", false), ("204", true), ("303", true)] {
-        let [here, there] = fleet(&Calls::default());
-        get_text(&there, URI).await;
-        let changing = spawn(&here, change("DELETE", URI, &[("x-status", status)]));
-        sleep(millis(500)).await;
-        changing.abort();
-        assert!(changing.await.unwrap_err().is_cancelled());
-        sleep(secs(1)).await;
-        assert_eq!(get_text(&there, URI).await, if invalidates { "call 3" } else { "call 1" }, "{status}");
-    }
-}
-
-/// Fails if more changes than `max_detached` continue, or if the cached response remains although one was cancelled halfway.
-#[tokio::test(start_paused = true)]
-async fn change_above_max_detached_is_cancelled_when_its_client_leaves() {
-    let app = app(&layer().limits(Limits::new().max_detached(1)), &Calls::default(), respond);
-    let uris = [URI, "http://a.test/item/8"];
-    for uri in uris {
-        get_text(&app, uri).await;
-    }
-    let changing = uris.map(|uri| spawn(&app, change("PUT", uri, &[])));
-    sleep(millis(500)).await;
-    for change in changing {
-        change.abort();
-        assert!(change.await.unwrap_err().is_cancelled());
-    }
-    sleep(millis(750)).await;
-    assert_eq!(get_text(&app, uris[1]).await, "call 2");
-    sleep(secs(1)).await;
-    assert_eq!((&*get_text(&app, uris[0]).await, &*get_text(&app, uris[1]).await), ("call 5", "call 6"));
 }
 
 /// Responds like [`respond`], but panics for a request with `X-Panic`.
@@ -244,7 +208,7 @@ fn respond_or_panic(request: &Request, call: usize) -> impl IntoResponse + use<>
 /// Fails if the panic of the closure affects the response, or the invalidation of the request's own URI.
 #[tokio::test(start_paused = true)]
 async fn change_invalidates_its_own_uri_if_the_closure_for_further_uris_panics() {
-    let layer = layer().invalidation(Invalidation::new().also(|_| -> Option<Uri> { panic!("no further URI") }));
+    let layer = layer().invalidation(own_uri().also(|_| -> Option<Uri> { panic!("no further URI") }));
     let app = app(&layer, &Calls::default(), respond_or_panic);
     for (name, panics) in [("x-none", false), ("x-panic", true)] {
         let before = get_text(&app, URI).await;
@@ -264,7 +228,7 @@ async fn change_invalidates_other_uris_if_the_key_of_one_panics() {
             assert!(key.head().uri.path().starts_with("/item/"), "the closure expects this route");
             key
         })
-        .invalidation(Invalidation::new().also(|_| ["/item", "/item/8"].map(|path| path.parse::<Uri>().unwrap())));
+        .invalidation(own_uri().also(|_| ["/item", "/item/8"].map(|path| path.parse::<Uri>().unwrap())));
     let app = app(&layer, &Calls::default(), respond_or_panic);
     for (name, panics) in [("x-none", false), ("x-panic", true)] {
         let before = [get_text(&app, URI).await, get_text(&app, "http://a.test/item/8").await];
@@ -278,40 +242,13 @@ async fn change_invalidates_other_uris_if_the_key_of_one_panics() {
 
 #[tokio::test(start_paused = true)]
 async fn change_invalidates_nothing_if_invalidation_is_disabled() {
-    let layer = layer().invalidation(Invalidation::new().also(lists)).invalidation(Invalidation::none());
+    let layer = layer().invalidation(own_uri().also(lists)).invalidation(Invalidation::none());
     let app = app(&layer, &Calls::default(), respond);
     get_text(&app, URI).await;
     get_text(&app, "http://a.test/item?all").await;
     send(&app, change("PUT", URI, &[])).await;
     assert_eq!(get_text(&app, URI).await, "call 1");
     assert_eq!(get_text(&app, "http://a.test/item?all").await, "call 2");
-}
-
-/// Fails if abandoned changes and refreshes share one budget.
-#[tokio::test(start_paused = true)]
-async fn abandoned_change_and_refresh_do_not_use_the_budget_of_each_other() {
-    let layer = support::layer().ttl(secs(5)).stale_while_revalidate(secs(60));
-    let layer = layer.limits(Limits::new().max_detached(1));
-    let other_uri = "http://a.test/item/8";
-    for change_is_first in [true, false] {
-        let app = app(&layer, &Calls::default(), respond);
-        get_text(&app, URI).await;
-        get_text(&app, other_uri).await;
-        sleep(secs(6)).await;
-        let end = Instant::now() + secs(1);
-        let changing = spawn(&app, change("PUT", other_uri, &[]));
-        sleep(millis(100)).await;
-        if change_is_first {
-            changing.abort();
-            sleep(millis(100)).await;
-        }
-        assert!(is_stale(&send(&app, get(URI)).await));
-        sleep(millis(100)).await;
-        changing.abort();
-        sleep_until(end + millis(50)).await;
-        assert_eq!(outcome(&send(&app, get(other_uri)).await), Outcome::Led, "the change was cancelled");
-        assert!(is_hit(&send(&app, get(URI)).await), "the refresh was cancelled");
-    }
 }
 
 /// An editor sees the latest version, and visitors a cached one. Fails if visitors do not see the changes of the editor.

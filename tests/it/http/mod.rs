@@ -1,5 +1,6 @@
 //! The layer for HTTP.
 
+mod abandoned_writes;
 mod after_revalidation;
 #[cfg(feature = "axum")]
 mod attackers;
@@ -11,7 +12,6 @@ mod body_key_http1;
 mod body_readers;
 mod builds;
 mod conditions;
-mod detached_writes;
 mod executions;
 mod extensions;
 mod flight;
@@ -34,12 +34,15 @@ mod not_modified;
 pub(crate) mod origin;
 mod other_ranges;
 mod outdated;
+mod outer_commits;
 mod own_refresh;
 mod probes;
 mod ranges;
+mod reach;
 mod recipes;
 mod refinements;
 mod request_ids;
+mod resets;
 mod revalidate;
 mod rule_mistakes;
 mod rules;

@@ -18,7 +18,7 @@ use tower_singleflight::{
 
 use crate::{
     grpc::support as grpc_support,
-    http::support::{get, get_with, is_hit, layer, millis, request, secs, send, send_all, spawn, text},
+    http::support::{get, get_with, is_hit, layer, millis, own_uri, request, secs, send, send_all, spawn, text},
 };
 
 type Refine = fn(RequestKey<'_>) -> RequestKey<'_>;
@@ -94,6 +94,7 @@ async fn write_invalidates_a_read_with_another_key() {
     for own in OWN_KEYS {
         for is_on_read in [true, false] {
             let [one, other] = replicas(|layer| {
+                let layer = layer.invalidation(own_uri());
                 let refined = layer.clone().key(own);
                 let (read, write) = if is_on_read { (refined, layer) } else { (layer, refined) };
                 Router::new().route("/{id}/{slug}", page().layer(read).merge(post(async || ()).layer(write)))
@@ -151,18 +152,16 @@ async fn settle_of_a_read_applies_to_a_write_through_another_clone() {
 #[tokio::test(start_paused = true)]
 async fn rule_applies_from_any_clone() {
     let log = Log::install();
-    let rule = Invalidation::new().route("/search", ["/list"]);
-    for (on_read, on_write, spares_others) in [
-        (Invalidation::new(), rule.clone(), true),
-        (rule, Invalidation::new(), true),
-        (Invalidation::new(), Invalidation::new().everything(), false),
-    ] {
+    let rule = own_uri().route("/search", ["/list"]);
+    for (on_read, on_write, spares_others) in
+        [(own_uri(), rule.clone(), true), (rule, own_uri(), true), (own_uri(), Invalidation::new(), false)]
+    {
         let [one, other] = replicas(|layer| {
             Router::new()
                 .route("/list", page().layer(layer.clone().invalidation(on_read.clone())))
                 .route("/search", post(async || ()).layer(layer.clone().invalidation(on_write.clone())))
                 .route("/{id}/{slug}", page())
-                .layer(layer)
+                .layer(layer.invalidation(own_uri()))
         });
         assert!(is_invalidated(&one, LIST, write(&other, SEARCH)).await);
         assert_eq!(is_invalidated(&one, ITEM, write(&other, SEARCH)).await, !spares_others);
@@ -364,10 +363,10 @@ async fn layer_for_head_leaves_get_to_the_outer_layer() {
 #[tokio::test(start_paused = true)]
 async fn rule_inside_nest_reaches_the_layer_outside() {
     let [one, other] = replicas(|layer| {
-        let rule = Invalidation::new().route("/{id}", ["/", "/{id}/reviews"]);
+        let rule = own_uri().route("/{id}", ["/", "/{id}/reviews"]);
         let save = post(async || ()).layer(layer.clone().invalidation(rule));
         let items = Router::new().route("/{id}", save).route("/", page()).route("/{id}/reviews", page());
-        Router::new().nest("/a", items.clone()).nest("/b", items).layer(layer)
+        Router::new().nest("/a", items.clone()).nest("/b", items).layer(layer.invalidation(own_uri()))
     });
     for (path, is_target) in [("a", true), ("a/7/reviews", true), ("a/8/reviews", false), ("b/7/reviews", false)] {
         let uri = format!("http://a.test/{path}");
@@ -378,8 +377,8 @@ async fn rule_inside_nest_reaches_the_layer_outside() {
 #[tokio::test(start_paused = true)]
 async fn write_that_misses_the_everything_of_other_clones_is_named() {
     let log = Log::install();
-    let layer = layer().ttl(secs(60)).invalidation(Invalidation::new().everything());
-    let writes = layer.clone().invalidation(Invalidation::new().route("/search", []));
+    let layer = layer().ttl(secs(60));
+    let writes = layer.clone().http_caching(HttpCaching::new()).invalidation(Invalidation::new().route("/search", []));
     let app = Router::new().fallback(async || ()).layer(writes);
 
     write(&app, SEARCH).await;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use tower::Layer;
 use tower_singleflight::{BodyKey, Invalidation, SingleflightLayer, backend::Memory, middleware::Rule};
 
-use super::support::{get, is_hit, request, secs, send};
+use super::support::{get, is_hit, own_uri, request, secs, send};
 
 const PAGES: [&str; 4] = ["/books", "/books/1?full", "/books/2", "/about"];
 
@@ -161,7 +161,7 @@ async fn unusual_literal_target_is_invalidated() {
 /// Fails if a trailing slash in a rule makes it useless.
 #[tokio::test(start_paused = true)]
 async fn pattern_matches_without_its_trailing_slash() {
-    let app = library().layer(layer(Invalidation::new().route("/books/{id}/", ["/books/", "/books/{id}/"])));
+    let app = library().layer(layer(own_uri().route("/books/{id}/", ["/books/", "/books/{id}/"])));
     assert_eq!(lost_by_put(&app, "", "/books/1").await, PAGES[..2]);
 }
 
@@ -245,19 +245,21 @@ async fn write_to_a_fallback_is_named_once() {
     log.assert(&[]);
 }
 
-/// Fails if a clone cannot replace `everything`, or if its writes without a rule then go unreported.
+/// Fails if the rules of a clone cost its other writes their reach, or if it cannot give that up.
 #[tokio::test(start_paused = true)]
-async fn clone_that_drops_everything_is_named() {
+async fn clone_with_rules_keeps_everything_unless_it_chooses() {
     let log = Log::install();
-    let layer = layer(everything());
-    let clone = layer.clone().invalidation(Invalidation::new().route("/loans/{id}", ["/books"]));
-    let loans = Router::new().route("/loans/{id}", page()).route("/loans/all", page());
-    let app = library().layer(layer).merge(loans.layer(clone.clone()).layer(clone));
+    for (reach, expected) in [(Invalidation::new(), &PAGES[..]), (own_uri(), &PAGES[..1])] {
+        let layer = layer(everything());
+        let clone = layer.clone().invalidation(reach.route("/loans/{id}", ["/books"]));
+        let loans = Router::new().route("/loans/{id}", page()).route("/loans/all", page());
+        let app = library().layer(layer).merge(loans.layer(clone.clone()).layer(clone));
 
-    assert_eq!(lost_by_put(&app, "", "/loans/1").await, ["/books"]);
-    log.assert(&[]);
-    assert_eq!(lost_by_put(&app, "", "/loans/all").await, ["/books"]);
-    log.assert(&[&["/loans/all", "everything()"]]);
+        assert_eq!(lost_by_put(&app, "", "/loans/1").await, ["/books"]);
+        log.assert(&[]);
+        assert_eq!(lost_by_put(&app, "", "/loans/all").await, expected);
+        assert_eq!(log.take().concat().contains("PUT /loans/all"), expected == PAGES);
+    }
 }
 
 /// Fails if `everything` misses a new layer with the same name in silence.
@@ -266,7 +268,7 @@ async fn inner_layer_is_covered_or_named() {
     let log = Log::install();
     let app = |handle: fn(&Memory) -> Memory| {
         let memory = Memory::new();
-        let reads = library().layer(layer_on(handle(&memory), Invalidation::new()));
+        let reads = library().layer(layer_on(handle(&memory), own_uri()));
         reads.route("/loans", page()).layer(layer_on(memory, everything()))
     };
     assert_eq!(lost_by_put(&app(Memory::clone), "", "/loans").await, PAGES);
@@ -287,7 +289,7 @@ async fn rule_reaches_a_service_with_only_everything() {
 /// Fails if a job needs another spelling of a path than a rule or a request does.
 #[tokio::test(start_paused = true)]
 async fn handle_matches_paths_as_rules_do() {
-    let layer = layer(Invalidation::new().route("/books/{id}", ["/books", "/books/{id}"]));
+    let layer = layer(own_uri().route("/books/{id}", ["/books", "/books/{id}"]));
     let handle = layer.handle();
     let app = Router::new().nest("/{city}", library().layer(layer));
     for path in ["/books/1", "/books/1/", "/books/%31", "/oslo/books/1", "/oslo/books/%31/"] {

@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Channel};
 use support::log::Log;
 use tokio::time::{Instant, sleep};
 use tower::ServiceExt;
-use tower_singleflight::{CacheTags, Invalidation, Limits, PurgeTags, Rule, backend::Memory, settings::LayerSettings};
+use tower_singleflight::{CacheTags, Invalidation, PurgeTags, Rule, backend::Memory, settings::LayerSettings};
 
 use super::support::secs;
 use crate::fleet::backends;
@@ -50,17 +50,6 @@ async fn rules_apply_after_disconnect() {
 #[tokio::test(start_paused = true)]
 async fn handle_applies_rules_and_invalidates_paths() {
     ladder::handle_applies_rules_and_invalidates_paths(&backends()).await;
-}
-
-/// Fails if a write that a limit has cancelled, and that may have committed, leaves old lists.
-#[tokio::test(start_paused = true)]
-async fn rules_apply_after_cancellation() {
-    let app = Site::default().behind(layer(&Memory::new(), "test", rules()).limits(Limits::new().max_detached(0)));
-    let cancel = async {
-        tokio::time::timeout(secs(1), send(&app, "POST", "/articles/b/favorite?hold")).await.unwrap_err();
-        sleep(secs(2)).await;
-    };
-    assert_eq!(outdated_by(&app, cancel).await, ["/articles", "/articles?limit=10"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,12 +101,15 @@ async fn settings_set_everything_and_rules() {
 #[tokio::test(start_paused = true)]
 async fn layer_without_rules_says_once_what_stays_old() {
     let log = Log::install();
-    let plain = || layer(&Memory::new(), "test", Invalidation::new());
+    let by_default = || layer(&Memory::new(), "test", Invalidation::new());
+    let plain = || by_default().outgoing();
     for (layer, page, is_warned) in [
         (plain(), "/articles", true),
+        (by_default(), "/articles", false),
+        (plain().invalidation(Invalidation::new().own_uri()), "/articles", false),
         (plain(), "/about", false),
         (plain().ttl(Duration::ZERO), "/articles", false),
-        (plain().invalidation(rules()), "/articles", false),
+        (plain().invalidation(Invalidation::new().route("/login", [])), "/articles", false),
         (plain().invalidation(Invalidation::new().also(|_| ["/"])), "/articles", false),
     ] {
         let app = Site::default().behind(layer);
@@ -131,7 +123,7 @@ async fn layer_without_rules_says_once_what_stays_old() {
 /// Fails if the overflow is silent, or if it affects a page that no rule names.
 #[tokio::test(start_paused = true)]
 async fn overflow_of_purges_is_logged() {
-    let layer = layer(&Memory::new(), "test", Invalidation::new().route("/new", ["/articles"]));
+    let layer = layer(&Memory::new(), "test", Invalidation::new().own_uri().route("/new", ["/articles"]));
     let job = layer.handle();
     let app = Site::default().behind(layer);
     let log = Log::install();

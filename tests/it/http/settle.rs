@@ -53,7 +53,7 @@ impl CachedPage {
         let mut old = Duration::ZERO;
         while start.elapsed() < time {
             let arrived = start.elapsed();
-            let version = read(&self.reader, self.page).await.expect("no request fails");
+            let version = read(&self.reader, self.page).await.unwrap_or_else(|| panic!("an error after {arrived:?}"));
             if version < self.origin.database.committed() {
                 old = arrived;
             }
@@ -71,6 +71,11 @@ async fn page_recovers_from_a_lag() {
 #[tokio::test(start_paused = true)]
 async fn failed_write_expires_a_page_that_still_replaces_errors() {
     lagging::failed_write_expires_a_page_that_still_replaces_errors(&backends()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_write_is_visible_immediately() {
+    lagging::failed_write_is_visible_immediately(&backends()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,9 +134,9 @@ async fn only_accepted_and_failed_writes_open_a_window_by_default() {
             ("200", 0, 0, 1..=1),
             ("404", 0, 30_000, 0..=0),
             ("202", 500, 1320, 3..=7),
-            ("500", 0, 1000, 2..=5),
-            ("504", 1500, 3320, 2..=5),
-            ("panic", 0, 1000, 2..=5),
+            ("500", 0, 0, 10..=20),
+            ("504", 1500, 3320, 10..=20),
+            ("panic", 0, 0, 10..=20),
         ] {
             // A panic returns no tags.
             if (page, end) == ("/tagged", "panic") {
@@ -141,7 +146,7 @@ async fn only_accepted_and_failed_writes_open_a_window_by_default() {
             cached.origin.database.write(lag * MS);
             write(&cached.writer, end).await;
             let is_hit = cached.watch(900 * MS).await.1 == 0;
-            assert_eq!(is_hit, !end.starts_with('2'), "{page} after {end}");
+            assert_eq!(is_hit, end == "404", "{page} after {end}");
 
             let cached = CachedPage::new(page, |layer| layer).await;
             cached.origin.database.write(lag * MS);
@@ -152,6 +157,22 @@ async fn only_accepted_and_failed_writes_open_a_window_by_default() {
     }
 }
 
+/// Fails if a page that had only a stale window loses all use with it.
+#[tokio::test(start_paused = true)]
+async fn page_without_a_ttl_replaces_errors_after_a_failed_write() {
+    let origin = Origin::default();
+    let layer = SingleflightLayer::new(Memory::new(), "test").stale_while_revalidate(HOUR).stale_if_error(HOUR);
+    let app = origin.behind(&layer);
+    read(&app, "/tagged").await;
+
+    origin.state().is_down = true;
+    write(&app, "500").await;
+    for _ in 0..3 {
+        assert_eq!(read(&app, "/tagged").await, Some(0));
+        sleep(secs(1)).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn error_of_the_inner_service_expires_the_page() {
     let cached = CachedPage::new("/item", |layer| layer).await;
@@ -159,8 +180,7 @@ async fn error_of_the_inner_service_expires_the_page() {
     cached.origin.database.write(Duration::ZERO);
     assert!(failing.oneshot(request(Method::PUT, "/item").body(Body::empty()).unwrap()).await.is_err());
 
-    let (old, _) = cached.watch(secs(10)).await;
-    assert!((900 * MS..=secs(1)).contains(&old), "{old:?}");
+    assert_eq!(read(&cached.reader, "/item").await, Some(1));
 }
 
 /// Fails if a client who can cause a 500 empties the cache, or keeps a page from expiring.
@@ -303,7 +323,7 @@ async fn expiry_of_a_thousand_hot_pages_makes_no_client_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn custom_backend_ignores_a_failed_write_and_says_that_it_cannot_settle() {
+async fn custom_backend_removes_after_a_failed_write_and_says_that_it_cannot_settle() {
     let log = Log::install();
     let origin = Origin::default();
     let backend = FaultyBackend::slow(Memory::new(), |_| Duration::ZERO);
@@ -312,9 +332,7 @@ async fn custom_backend_ignores_a_failed_write_and_says_that_it_cannot_settle() 
     origin.database.write(Duration::ZERO);
 
     write(&app, "500").await;
-    sleep(secs(2)).await;
-    assert_eq!(read(&app, "/item").await, Some(0));
-    write(&app, "200").await;
     assert_eq!(read(&app, "/item").await, Some(1));
+    write(&app, "200").await;
     log.assert(&[&["`settle` has no effect"]]);
 }

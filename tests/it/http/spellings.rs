@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use tower::ServiceExt;
 use tower_singleflight::{Group, Invalidation, SingleflightLayer, backend::Memory, middleware::TagHeader};
 
-use super::support::{Calls, app, get_with, is_hit, layer, request, secs, send};
+use super::support::{self, Calls, app, get_with, is_hit, own_uri, request, secs, send};
 
 type Lines = &'static [(&'static str, &'static str)];
 
@@ -42,6 +42,10 @@ impl Page {
         write(app.clone()).await;
         !hits().await
     }
+}
+
+fn layer() -> SingleflightLayer {
+    support::layer().invalidation(own_uri())
 }
 
 fn post(uri: &str) -> Request {
@@ -137,7 +141,7 @@ async fn purge_ignores_the_case_of_cache_tag_only() {
     for (headers, expected) in cases {
         let page = Page { path: "/", headers, reply: &[("cache-group-invalidation", "ITEM-a")] };
         let layer = |memory: &Memory| {
-            let layer = SingleflightLayer::new(memory.clone(), "test");
+            let layer = SingleflightLayer::new(memory.clone(), "test").invalidation(own_uri());
             layer.tag_header(TagHeader::cache_tag()).tag_header(TagHeader::surrogate_key())
         };
         assert_eq!(page.is_invalidated_by(layer(&Memory::new()), post("/edit")).await, expected);

@@ -13,7 +13,7 @@ use http::Version;
 use http_body_util::{BodyExt, channel::Channel};
 use tokio::{task::JoinHandle, time::sleep};
 use tower::{ServiceExt, service_fn};
-use tower_singleflight::{Outcome, SingleflightLayer, backend::Memory};
+use tower_singleflight::{Invalidation, Outcome, SingleflightLayer, backend::Memory};
 
 pub(crate) use crate::fleet::Calls;
 use crate::fleet::Fleet;
@@ -31,6 +31,11 @@ pub(crate) const fn millis(millis: u64) -> Duration {
 /// Returns a layer with default settings and a new backend.
 pub(crate) fn layer() -> SingleflightLayer {
     SingleflightLayer::new(Memory::new(), "test")
+}
+
+/// Returns the setting under which a test sees exactly what a write, its response or its rule names.
+pub(crate) fn own_uri() -> Invalidation {
+    Invalidation::new().own_uri()
 }
 
 /// Leaves the headers of a test out of the key, so that its requests meet in one flight although a handler can tell them apart.

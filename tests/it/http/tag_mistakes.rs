@@ -123,7 +123,7 @@ async fn foreign_list_purges_and_is_named_once() {
         let app = Router::new()
             .route("/page", on_get(async move || [("cache-groups", groups)]))
             .fallback(async move || [("cache-group-invalidation", purged)])
-            .layer(layer().invalidation(Invalidation::new()));
+            .layer(layer().invalidation(Invalidation::new().own_uri()));
 
         for _ in 0..3 {
             assert!(!is_hit(&send(&app, get("/page")).await), "{groups} {purged}");

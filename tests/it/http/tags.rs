@@ -13,19 +13,22 @@ use tower_singleflight::{HttpCaching, Invalidation, Mode, Outcome, SingleflightL
 use crate::{
     fleet::Fleet,
     http::support::{
-        BodyEnd, Calls, app, get, get_with, header, is_hit, is_joined, is_stale, millis, next_chunk, outcome, request,
-        secs, send, slow_body, spawn, text,
+        BodyEnd, Calls, app, get, get_with, header, is_hit, is_joined, is_stale, millis, next_chunk, outcome, own_uri,
+        request, secs, send, slow_body, spawn, text,
     },
 };
 
 const URI: &str = "http://a.test/7";
 
-/// Returns two replicas that cache responses for a minute.
+/// Returns two replicas that cache responses for a minute, and on which a write purges only what it names.
 fn caching<R: IntoResponse>(
     configure: impl Fn(SingleflightLayer) -> SingleflightLayer,
     respond: impl Fn(&Request, usize) -> R + Clone + Send + Sync + 'static,
 ) -> Fleet {
-    Fleet::new(|layer| configure(layer.ttl(secs(60))), |layer, calls| app(layer, calls, respond.clone()))
+    Fleet::new(
+        |layer| configure(layer.ttl(secs(60)).invalidation(own_uri())),
+        |layer, calls| app(layer, calls, respond.clone()),
+    )
 }
 
 /// Sends requests for these URIs to each replica. Returns the number of executions since the start.
@@ -107,11 +110,11 @@ async fn tag_header_is_removed_unless_it_is_kept() {
 }
 
 /// Fails if a change purges the groups of another host, if a client receives its response before the purge, or if a read or a
-/// failed change purges.
+/// refused change purges.
 #[tokio::test(start_paused = true)]
 async fn change_purges_its_groups_on_the_same_host() {
     let respond = |request: &Request, _| {
-        let status = if request.uri().path() == "/fails" { StatusCode::CONFLICT } else { StatusCode::OK };
+        let status = if request.uri().path() == "/fails" { StatusCode::FORBIDDEN } else { StatusCode::OK };
         (status, [("cache-groups", "\"list\""), ("cache-group-invalidation", "\"list\"")])
     };
     let lists = ["http://a.test/list", "http://a.test/list?page=2", "http://b.test/list"];

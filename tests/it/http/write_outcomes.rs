@@ -25,7 +25,7 @@ use tower_singleflight::{
     CacheTags, Group, Invalidation, Mode, PurgeTags, Share, SingleflightLayer, backend::Memory, codec::Postcard,
 };
 
-use super::support::{body_error, get, get_with, is_hit, millis, next_chunk, request, secs, send, text};
+use super::support::{body_error, get, get_with, is_hit, millis, next_chunk, own_uri, request, secs, send, text};
 
 /// A database that consists of the number of its commits.
 #[derive(Clone, Default)]
@@ -195,7 +195,7 @@ async fn write_keeps_the_error_of_its_body() {
 /// Fails if the answer of a timeout inside the layer counts as a refusal, or a refusal as a write.
 #[tokio::test(start_paused = true)]
 async fn write_that_times_out_with_408_has_an_unknown_outcome() {
-    for (status, expected) in [(408, "1"), (504, "1"), (409, "0"), (429, "0")] {
+    for (status, expected) in [(408, "1"), (504, "1"), (429, "0")] {
         let commits = Commits::default();
         let routes = Router::new().route("/stock", commits.page());
         let order = async move || {
@@ -217,7 +217,8 @@ async fn headers_of_frontends_decide_whether_a_write_has_happened() {
     for (status, header, invalidates) in [
         (409, ("x-inertia-redirect", "/stock#new"), true),
         (409, ("x-inertia-location", "https://pay.test/"), true),
-        (409, ("location", "/stock"), false),
+        (422, ("precognition", "true"), false),
+        (409, ("precognition", "true"), false),
         (403, ("x-inertia-location", "/login"), false),
         (204, ("precognition-success", "true"), false),
         (204, ("precognition-success", "false"), true),
@@ -260,7 +261,7 @@ fn renaming(moved: StatusCode, saved: StatusCode, form: &'static str) -> Router 
 #[tokio::test(start_paused = true)]
 async fn location_of_a_write_loses_its_cached_redirect() {
     let rule = everything().route("/products/{slug}", ["/products/{slug}"]);
-    for invalidation in [Invalidation::new(), rule] {
+    for invalidation in [own_uri(), rule] {
         for (moved, saved, form) in [
             (308, 303, "/products/*"),
             (301, 302, "/products/*?saved#top"),
@@ -321,11 +322,9 @@ async fn location_of_a_write_keeps_pages_and_other_redirects() {
         .route("/login", post(login));
     let rule = everything().route("/login", []);
 
-    for (invalidation, next, page) in [
-        (&rule, "/stock", "/stock"),
-        (&rule, "/go/a", "/go/b"),
-        (&Invalidation::new(), "https://other.test/go/c", "/go/c"),
-    ] {
+    for (invalidation, next, page) in
+        [(&rule, "/stock", "/stock"), (&rule, "/go/a", "/go/b"), (&own_uri(), "https://other.test/go/c", "/go/c")]
+    {
         let [writer, reader] = replicas(&routes, invalidation);
         read(&reader, page).await;
         write(&writer, &format!("/login?{next}")).await;
@@ -346,7 +345,8 @@ async fn purge_tags_cover_all_hosts_only_under_everything() {
     for (invalidation, path, expected) in [
         (everything(), "/extension", [false, false, true]),
         (everything().route("/header", []), "/header", [false, true, true]),
-        (Invalidation::new(), "/extension", [false, true, true]),
+        (Invalidation::new(), "/extension", [false, false, true]),
+        (own_uri(), "/extension", [false, true, true]),
     ] {
         let memory = Memory::new();
         let [writer, reader] = [(); 2].map(|()| routes.clone().layer(layer(&memory, invalidation.clone())));

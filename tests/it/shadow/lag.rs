@@ -36,7 +36,7 @@ impl Site {
                 _ if request.method() == Method::POST => StatusCode::ACCEPTED.into_response(),
                 _ => ().into_response(),
             };
-            let rules = Invalidation::new().route("PUT /ruled", ["/page"]);
+            let rules = Invalidation::new().own_uri().route("PUT /ruled", ["/page"]);
             Router::new().fallback(handler).layer(configure(shadow(&memory).tags(|_, _| ["page"]).invalidation(rules)))
         });
         Self { log: Log::install(), memory, database, replicas }

@@ -20,7 +20,7 @@ use tower::Layer;
 use tower_singleflight::{Invalidation, Mode, backend::Memory};
 
 use super::{finding, findings, read, shadow};
-use crate::http::support::{get, millis, request, secs, send};
+use crate::http::support::{get, millis, own_uri, request, secs, send};
 
 /// The versions of the articles and of the profiles.
 type Data = Arc<[AtomicUsize; 2]>;
@@ -106,7 +106,7 @@ async fn writes_before(blog: &Blog, route: &str) -> Value {
 /// Fails if a write on another replica is missed, or if one that was refused or has changed nothing is named.
 #[tokio::test(start_paused = true)]
 async fn mismatch_names_the_writes_of_another_replica() {
-    let blog = Blog::new(&Invalidation::new(), true);
+    let blog = Blog::new(&own_uri(), true);
     blog.run().await;
 
     let expected = json!({ "DELETE /api/articles/{id}": 1, "POST /api/articles/{id}/favorite": 1 });
@@ -118,10 +118,10 @@ async fn mismatch_names_the_writes_of_another_replica() {
 #[tokio::test(start_paused = true)]
 async fn rules_for_the_named_writes_end_the_mismatches() {
     for sees_routes in [true, false] {
-        let blog = Blog::new(&Invalidation::new(), sees_routes);
+        let blog = Blog::new(&own_uri(), sees_routes);
         assert_eq!(blog.run().await, [12, 20]);
 
-        let mut rules = Invalidation::new();
+        let mut rules = own_uri();
         for row in findings(&blog.memory).await {
             for write in row["writes"].as_object().into_iter().flat_map(|writes| writes.keys()) {
                 // A guessed route ends in `*` after three segments, and each write changes the pages of all ids.
@@ -136,7 +136,7 @@ async fn rules_for_the_named_writes_end_the_mismatches() {
 /// Fails if a write is missed because a reader saw its commit before its handler had responded.
 #[tokio::test(start_paused = true)]
 async fn write_is_named_if_it_responds_after_the_mismatch() {
-    let blog = Blog::new(&Invalidation::new(), true);
+    let blog = Blog::new(&own_uri(), true);
     blog.read_pages().await;
     let write = send(&blog.writer, request("PUT", "/api/users/7?600", &[], ""));
     tokio::join!(biased; write, blog.read_pages());
@@ -150,7 +150,7 @@ async fn write_is_named_if_it_responds_after_the_mismatch() {
 async fn write_of_a_clone_that_is_on_is_named_during_the_trial() {
     for (pause, expected) in [(1, json!({ "PUT /users/{id}": 1 })), (301, Value::Null)] {
         let memory = Memory::new();
-        let layer = shadow(&memory).ttl(secs(3600));
+        let layer = shadow(&memory).ttl(secs(3600)).invalidation(own_uri());
         let app = Router::new()
             .route("/users/{id}", any(handle).layer(layer.clone().mode(Mode::On)))
             .route("/profiles/{id}", any(handle).layer(layer))

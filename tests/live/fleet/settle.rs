@@ -22,6 +22,7 @@ async fn scenarios(near_cache: usize) {
     let replicas = [connect(&server.url(), near_cache).await, connect(&server.url(), near_cache).await];
     lagging::page_recovers_from_a_lag(&replicas).await;
     lagging::failed_write_expires_a_page_that_still_replaces_errors(&replicas).await;
+    lagging::failed_write_is_visible_immediately(&replicas).await;
     lagging::expired_page_is_stale_unless_it_was_removed(&replicas).await;
 }
 

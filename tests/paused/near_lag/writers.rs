@@ -138,7 +138,7 @@ async fn streamed_write_waits_before_its_head_and_before_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn grpc_write_waits_before_its_status_unless_it_has_failed() {
+async fn grpc_write_waits_once_before_its_status() {
     const MESSAGE: &[u8] = &[0; 5];
     let server = Server::start();
     let layer = GrpcSingleflightLayer::new(job(&server, LAG).await, "calls").ttl(LONG).methods(["/shop.Prices/Get"]);
@@ -161,7 +161,7 @@ async fn grpc_write_waits_before_its_status_unless_it_has_failed() {
             response.into_body().collect().await.unwrap();
         };
         waits_once(call("0")).await;
-        does_not_wait(call("14")).await;
+        waits_once(call("14")).await;
     }
 }
 
@@ -191,11 +191,18 @@ async fn call_without_a_visible_change_does_not_wait() {
     does_not_wait(send(&app, "GET", "/list", "")).await;
     does_not_wait(group.purge_tags([""; 0])).await.unwrap();
     does_not_wait(group.write_many(0..0, commit())).await.unwrap();
-    does_not_wait(group.write(1, ready(Err::<(), _>("reset")))).await.unwrap_err();
-    for path in ["/items/403", "/items/500"] {
-        does_not_wait(send(&app, "PUT", path, "")).await;
-    }
+    does_not_wait(send(&app, "PUT", "/items/403", "")).await;
     does_not_wait(redis.drain(LONG)).await;
+}
+
+/// Fails if a client that checks after a failure can meet an old copy.
+#[tokio::test(start_paused = true)]
+async fn write_of_unknown_outcome_waits() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+
+    waits_once(rows(redis.clone()).write(1, ready(Err::<(), _>("reset")))).await.unwrap_err();
+    waits_once(send(&shop(layer(redis)), "PUT", "/items/500", "")).await;
 }
 
 /// Fails if an outage makes writes slower than their budget, or if the retries after it wait.

@@ -37,7 +37,7 @@ pub fn connect(options: PgConnectOptions, connections: u32) -> PgPool {
 /// Keep both layers for their handles. `keys` is the Redis for idempotency keys.
 pub fn layers(redis: Redis, keys: Redis) -> (SingleflightLayer, IdempotencyLayer) {
     // Without a rule, even the replay of a payment would empty the cache. List every page that a payment changes.
-    let invalidation = Invalidation::new().everything().route("POST /payments", ["/payments"]);
+    let invalidation = Invalidation::new().route("POST /payments", ["/payments"]);
     let cache = SingleflightLayer::new(redis, "shop")
         .ttl(Duration::from_secs(60))
         .invalidation(invalidation)

@@ -13,7 +13,7 @@ use super::{
 use crate::oracle::{Counts, Fault};
 
 /// The cases that a search must have reached. A kind of write counts each read that had to show its change.
-pub const PROMISES: [&str; 27] = [
+pub const PROMISES: [&str; 26] = [
     "hit kept by a rule",
     "hit kept by tags",
     "hit kept by a job",
@@ -40,7 +40,6 @@ pub const PROMISES: [&str; 27] = [
     "invalidate_path",
     "purge_tag",
     "excused: expiry",
-    "excused: unknown outcome",
 ];
 
 pub fn judge(shop: &Shop, [reference, plain, refined]: &[History; 3], counts: &mut Counts) -> Result<(), Fault> {
@@ -100,9 +99,15 @@ impl Oracle<'_> {
 
     /// Returns the window of `docs/invalidation.md` in which a read may still miss a completed write.
     fn excuse(&self, history: &History, write: usize, seen: &Seen) -> Option<&'static str> {
-        let stale = if self.shop.staleness == Staleness::None { Duration::ZERO } else { STALE };
+        let stale = if self.shop.staleness == Staleness::Expire { STALE } else { Duration::ZERO };
+        let continues_series = write.checked_sub(1).is_some_and(|previous| {
+            self.writes[previous].ending.is_unknown()
+                && history.writes[write].0 - history.writes[previous].0 < Duration::from_secs(1)
+        });
         let (name, window) = match self.writes[write].ending {
-            ending if ending.is_unknown() => ("excused: unknown outcome", Duration::from_secs(1) + stale),
+            ending if ending.is_unknown() && continues_series => {
+                ("excused: series of failures", Duration::from_secs(1) + stale)
+            }
             Ending::Queued(lag) => ("excused: commit after a 202", Duration::from_millis(2 * lag + 300) + WORK),
             Ending::Status(202) => return None,
             _ if self.shop.staleness == Staleness::Expire => ("excused: expiry", STALE),

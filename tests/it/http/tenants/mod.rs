@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tower_singleflight::{BodyKey, CacheTags, PurgeTags};
 
 use self::recipe::{Tenant, cached, tenant_tag};
-use super::support::{is_hit, layer, request, secs, send};
+use super::support::{is_hit, layer, request, secs, send, text};
 
 #[test]
 fn guide_shows_the_recipe() {
@@ -39,7 +39,7 @@ async fn write_invalidates_only_its_own_tenant() {
             visit("GET", host, "/products").await;
         }
 
-        visit("PUT", HOSTS[0], &format!("/write/{status}")).await;
+        text(visit("PUT", HOSTS[0], &format!("/write/{status}")).await).await;
         let mut missed = Vec::new();
         for host in HOSTS {
             if !is_hit(&visit("GET", host, "/products").await) {
@@ -87,7 +87,7 @@ async fn write_reaches_the_clones_of_its_tenant_beside_other_tags() {
 
     for (write, of_other_tenant) in [("POST /list", &[][..]), ("PUT /prices", &PAGES[3..])] {
         assert_eq!(missed("a.test").await, [""; 0]);
-        visit("a.test", write).await;
+        text(visit("a.test", write).await).await;
         assert_eq!(missed("a.test").await, PAGES, "{write}");
         assert_eq!(missed("b.test").await, of_other_tenant, "{write}");
     }

@@ -17,7 +17,10 @@ pub fn cached(layer: SingleflightLayer, routes: impl FnOnce(&SingleflightLayer) 
         .tags(|request, _| tenant_tag(&request.extensions));
     let purge_tenant = async |request: Request, next: middleware::Next| {
         let tag = if request.method().is_safe() { None } else { tenant_tag(request.extensions()) };
-        (tag.map(|tag| PurgeTags::new([tag])), next.run(request).await)
+        let response = next.run(request).await;
+        // Otherwise any stranger who is refused would purge the tenant's pages.
+        let tag = if response.status().is_client_error() { None } else { tag };
+        (tag.map(|tag| PurgeTags::new([tag])), response)
     };
     routes(&layer).layer(middleware::from_fn(purge_tenant)).layer(layer)
 }

@@ -8,7 +8,7 @@ use axum::{
     http::StatusCode,
     routing::get,
 };
-use sqlx::{PgPool, PgTransaction, query, query_scalar};
+use sqlx::{PgPool, query, query_scalar};
 use tokio::time::timeout;
 use tower_singleflight::{Group, backend::Redis};
 use uuid::Uuid;
@@ -44,15 +44,10 @@ async fn load_note(pool: &PgPool, id: Uuid) -> Result<Option<String>, StatusCode
 async fn save(app: State<App>, user: Extension<UserId>, Path(id): Path<Uuid>, text: String) -> Result<(), StatusCode> {
     authorize(&app.pool, &user, id).await?;
 
-    let mut tx = begin(app.pool.clone()).await?;
+    let mut tx = app.pool.begin().await.map_err(internal)?;
     let upsert = query("INSERT INTO notes VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET text = $2");
     upsert.bind(id).bind(&text).execute(&mut *tx).await.map_err(internal)?;
     app.notes.write(id.as_bytes(), tx.commit()).await.map_err(internal)
-}
-
-/// In a task, because sqlx 0.8 leaves the transaction open in the pool if a client leaves during `BEGIN`.
-async fn begin(pool: PgPool) -> Result<PgTransaction<'static>, StatusCode> {
-    tokio::spawn(async move { pool.begin().await }).await.map_err(internal)?.map_err(internal)
 }
 
 async fn authorize(pool: &PgPool, user: &UserId, note: Uuid) -> Result<(), StatusCode> {
