@@ -5,12 +5,14 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, header};
+use http_body::Body;
 use http_body_util::{BodyExt, Empty, combinators::UnsyncBoxBody};
 use tokio::time::sleep;
 use tower::{BoxError, ServiceExt, util::BoxCloneService};
 
 use crate::{
     clock,
+    feature::Feature::WriteExtensions,
     handler::EXECUTION,
     history::{End, Head},
     page::{Content, Page},
@@ -25,7 +27,17 @@ pub type Service = BoxCloneService<Request<Empty<Bytes>>, Response<AnyBody>, io:
 
 /// The extension that tells the handler which request it serves.
 #[derive(Clone, Copy)]
-pub struct RequestId(pub usize);
+pub struct RequestId(usize);
+
+/// The header that replaces [`RequestId`] on writes, because the layer invalidates twice after a write with an unknown extension.
+const REQUEST_ID: &str = "x-request-id";
+
+/// Returns the index of a request in the history.
+pub fn request_id<B>(request: &Request<B>) -> usize {
+    let in_header = || request.headers().get(REQUEST_ID)?.to_str().ok()?.parse().ok();
+    let in_extension = request.extensions().get().map(|&RequestId(id)| id);
+    in_extension.or_else(in_header).expect("the layer keeps extensions and headers")
+}
 
 pub struct Client {
     pub world: Arc<World>,
@@ -45,8 +57,13 @@ impl Client {
     fn request(&self) -> Request<Empty<Bytes>> {
         let method = if self.visit.is_write() { Method::PUT } else { Method::GET };
         let accept = if self.visit.page == Page::Feed { "text/event-stream" } else { "*/*" };
-        let request = Request::builder().method(method).uri(self.visit.page.to_string()).extension(RequestId(self.id));
+        let request = Request::builder().method(method).uri(self.visit.page.to_string());
         let mut request = request.header(header::HOST, "world.test").header(header::ACCEPT, accept);
+        if self.visit.is_write() && !self.world.scenario.has(WriteExtensions) {
+            request = request.header(REQUEST_ID, self.id);
+        } else {
+            request = request.extension(RequestId(self.id));
+        }
         if self.visit.page == Page::Inbox {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.id));
         }
@@ -59,10 +76,13 @@ impl Client {
         let head = Head { at: clock::now(), status: response.status().as_u16(), execution, outcome };
         self.world.state().history.requests[self.id].head = Some(head);
 
-        let (Action::Read(pace), Some(content)) = (self.visit.action, self.content_of(execution)) else {
-            return End::Whole;
-        };
-        self.read(response, content, pace).await
+        match (self.visit.action, self.content_of(execution)) {
+            (Action::Read(pace), Some(content)) => self.read(response, content, pace).await,
+            (Action::Read(_), None) => End::Whole,
+            // Like hyper, this asks whether the body is empty, and then drops it without a poll.
+            (Action::Write(_), _) if response.body().is_end_stream() => End::Whole,
+            (Action::Write(_), _) => End::Corrupt,
+        }
     }
 
     async fn read(&self, response: Response<AnyBody>, content: Content, pace: Pace) -> End {

@@ -45,8 +45,10 @@ features! {
     SmallBudgets = 15,
     /// `spool_dir` cannot be written.
     NoDisk = 10,
-    /// `Invalidation::everything`.
+    /// `Invalidation::everything`. Without this feature and `DefaultReach`, the layer has `own_uri`.
     Everything = 25,
+    /// Neither `everything` nor `own_uri` is called, unless `Everything` is drawn too.
+    DefaultReach = 40,
     /// `Invalidation::route` connects the writes to an article with its page and the lists.
     Rules = 30,
     /// `settle`, with a window that may be shorter than the lag.
@@ -81,6 +83,10 @@ features! {
     AcceptedWrites = 12,
     /// Some writes commit, and then end in a 500 or an error.
     FailingWrites = 12,
+    /// Writes have an extension that the layer does not know, as if outer middleware had handed over a transaction.
+    WriteExtensions = 35,
+    /// One write waits for a row lock for several seconds, so it commits long after an impatient client has left.
+    LockedWrite = 12,
     /// A job changes the most popular article or a list once, and does not tell the layer.
     Job = 25,
     /// The database drops a queued query whose caller has left.

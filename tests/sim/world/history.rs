@@ -16,6 +16,10 @@ pub struct History {
     pub executions: Vec<Execution>,
     pub changes: Vec<Change>,
     pub faults: Vec<Fault>,
+    /// The processes that have called `drain`, and when.
+    pub drains: Vec<(usize, Ms)>,
+    /// The processes that have exited or were killed, and when.
+    pub exits: Vec<(usize, Ms)>,
     pub panics: Vec<String>,
     /// What remained long after the last client had left.
     pub leftovers: Vec<String>,

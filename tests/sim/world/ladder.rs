@@ -4,20 +4,42 @@ use http::response::Builder;
 use tower_singleflight::{CacheTags, Invalidation, PurgeTags};
 
 use crate::{
-    clock::Ms,
     feature::Feature::*,
     page::{LISTS, Page},
     scenario::Scenario,
-    traffic::Commit,
 };
 
-/// The window that a 202 or a write of unknown outcome opens without `settle`.
-const DEFAULT_WINDOW: Ms = 5000;
+/// A key or a tag that a write invalidates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Target {
+    /// The URI of the write.
+    Uri(Page),
+    /// The route of the lists, in a rule.
+    Lists,
+    /// The route of an article, in a rule.
+    Article(usize),
+    /// The tag of this page, in the response to the write.
+    Tag(Page),
+    Everything,
+}
+
+impl Target {
+    pub fn covers(self, page: Page) -> bool {
+        match self {
+            Self::Uri(covered) | Self::Tag(covered) => page == covered,
+            Self::Lists => matches!(page, Page::List(_)),
+            Self::Article(n) => page == Page::Article(n),
+            Self::Everything => true,
+        }
+    }
+}
 
 pub fn invalidation(scenario: &Scenario) -> Invalidation {
     let mut invalidation = Invalidation::new();
     if scenario.has(Everything) {
         invalidation = invalidation.everything();
+    } else if !scenario.has(DefaultReach) {
+        invalidation = invalidation.own_uri();
     }
     if scenario.has(Expire) {
         invalidation = invalidation.expiring();
@@ -41,7 +63,7 @@ pub fn cache_tags(scenario: &Scenario, page: Page, response: Builder) -> Builder
 
 /// Adds the tags that a write purges to its response.
 pub fn purge_tags(scenario: &Scenario, written: Page, response: Builder) -> Builder {
-    let tags = purged_by(scenario, written);
+    let tags: Vec<_> = purged_pages(scenario, written).into_iter().filter_map(|page| tag_of(scenario, page)).collect();
     if tags.is_empty() {
         response
     } else if scenario.has(TagExtensions) {
@@ -52,40 +74,22 @@ pub fn purge_tags(scenario: &Scenario, written: Page, response: Builder) -> Buil
     }
 }
 
-/// Returns whether a successful write outdates a page under the drawn settings, whether or not it has changed that page.
-pub fn outdates(scenario: &Scenario, written: Page, page: Page) -> bool {
-    let purged = purged_by(scenario, written);
-    let is_purged = tag_of(scenario, page).is_some_and(|tag| purged.contains(&tag));
-    let is_named = match written {
-        Page::Import => true,
-        Page::Article(n) | Page::Favorite(n) if scenario.has(Rules) => {
-            page == Page::Article(n) || matches!(page, Page::List(_))
-        }
+/// Returns what a write invalidates under the drawn settings, whether or not it has changed those pages. A write that ends without a
+/// response names no tags.
+pub fn targets(scenario: &Scenario, written: Page, has_response: bool) -> Vec<Target> {
+    let tagged = if has_response { purged_pages(scenario, written) } else { Vec::new() };
+    let reaches_everything = scenario.has(Everything) || scenario.has(DefaultReach) && !scenario.has(MaxAge);
+    let mut targets = match written {
+        Page::Article(_) if scenario.has(Rules) => vec![Target::Lists],
+        Page::Favorite(n) if scenario.has(Rules) => vec![Target::Lists, Target::Article(n)],
         // `PurgeTags` counts as a rule.
-        _ if scenario.has(TagExtensions) && !purged.is_empty() => false,
-        _ => scenario.has(Everything),
+        _ if scenario.has(TagExtensions) && !tagged.is_empty() => Vec::new(),
+        _ if reaches_everything => vec![Target::Everything],
+        _ => Vec::new(),
     };
-    page == written || is_purged || is_named
-}
-
-/// Returns the window in which a write makes the results for a page provisional, which may be zero. Returns `None` if nothing connects them.
-pub fn window(scenario: &Scenario, written: Page, commit: Commit, page: Page) -> Option<Ms> {
-    let is_ruled = || match written {
-        Page::Article(n) | Page::Favorite(n) if scenario.has(Rules) => {
-            page == Page::Article(n) || matches!(page, Page::List(_))
-        }
-        _ => scenario.has(Everything),
-    };
-    let default = scenario.settle.max(DEFAULT_WINDOW);
-    match commit {
-        // An error has no response that could name tags.
-        Commit::ThenError => (page == written || is_ruled()).then_some(default),
-        _ if !outdates(scenario, written, page) => None,
-        Commit::Later(_) | Commit::ThenStatus500 => Some(default),
-        // `purge_all` opens no window.
-        Commit::Confirmed if written == Page::Import && !is_ruled() => Some(0),
-        Commit::Confirmed => Some(scenario.settle),
-    }
+    targets.push(Target::Uri(written));
+    targets.extend(tagged.into_iter().map(Target::Tag));
+    targets
 }
 
 fn tag_of(scenario: &Scenario, page: Page) -> Option<String> {
@@ -98,11 +102,12 @@ fn tag_of(scenario: &Scenario, page: Page) -> Option<String> {
     }
 }
 
-fn purged_by(scenario: &Scenario, written: Page) -> Vec<String> {
+/// Returns the pages whose tags the response to a write names.
+fn purged_pages(scenario: &Scenario, written: Page) -> Vec<Page> {
     let related = match written {
         Page::Article(n) => vec![Page::List(n % LISTS)],
         Page::Favorite(n) => vec![Page::Article(n), Page::List(n % LISTS)],
         _ => Vec::new(),
     };
-    related.into_iter().filter_map(|page| tag_of(scenario, page)).collect()
+    related.into_iter().filter(|page| tag_of(scenario, *page).is_some()).collect()
 }

@@ -20,7 +20,7 @@ use tower_singleflight::{
 
 use crate::{
     blocking::BlockingTurns,
-    client::{AnyBody, Client, RequestId, Service},
+    client::{AnyBody, Client, RequestId, Service, request_id},
     clock::{self, Ms, duration},
     feature::Feature::*,
     handler::handle,
@@ -111,8 +111,7 @@ impl App {
         let handler = |cache: Option<Handle>| {
             let world = Arc::clone(world);
             service_fn(move |request: Request<_>| {
-                let RequestId(id) = *request.extensions().get().expect("the layer keeps extensions");
-                handle(Arc::clone(&world), process, id, cache.clone())
+                handle(Arc::clone(&world), process, request_id(&request), cache.clone())
             })
         };
         let Some(network) = network else {

@@ -63,6 +63,7 @@ pub fn visits(scenario: &Scenario) -> Vec<Visit> {
     traffic.steady_reads();
     traffic.writes();
     traffic.racing_writes();
+    traffic.locked_write();
     traffic.episodes();
     traffic.aimed_writes();
 
@@ -130,6 +131,19 @@ impl Traffic<'_> {
                 self.add(random, at, Page::Article(0), Action::Write(Commit::Confirmed));
             }
         }
+    }
+
+    fn locked_write(&mut self) {
+        let scenario = self.scenario;
+        if !scenario.has(LockedWrite) {
+            return;
+        }
+
+        let random = &mut random(scenario.seed, LockedWrite);
+        let at = random.random_range(2000..4000);
+        let page = if scenario.has(Favorites) { Page::Favorite(0) } else { Page::Article(0) };
+        let cost = one_of(random, &[2500.0, 4000.0, 8000.0]) / scenario.query as f64;
+        self.visits.push(Visit { at, page, action: Action::Write(Commit::Confirmed), cost, route: random.random() });
     }
 
     fn episodes(&mut self) {

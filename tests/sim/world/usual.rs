@@ -19,16 +19,23 @@ const PINNED: &str = "tests/sim/world/pinned.txt";
 const BESIDE_BODIES: [&[Feature]; 2] = [&[], &[VaryingBodies, Ttl, Writes, NearCache, OutageCache]];
 
 /// The steps of the ladder of invalidation.
-const LADDER: [&[Feature]; 5] =
-    [&[Everything], &[Rules], &[Everything, Rules], &[Tags], &[Everything, Tags, TagExtensions]];
+const LADDER: [&[Feature]; 6] = [
+    &[DefaultReach],
+    &[Rules],
+    &[Everything, Rules],
+    &[Tags],
+    &[Everything, Tags, TagExtensions],
+    &[DefaultReach, WriteExtensions],
+];
 
 /// Each runs on each step of [`LADDER`], and on the backend `Memory`.
-const WRITES: [&[Feature]; 7] = [
+const WRITES: [&[Feature]; 8] = [
     &[Downloads, DistantRedis],
     &[Ttl, NearCache, OutageCache],
     &[Ttl, Lag, Settle, NearCache, StaleWhileRevalidate],
     &[Ttl, AcceptedWrites, StaleWhileRevalidate],
     &[Ttl, FailingWrites],
+    &[Ttl, FailingWrites, StaleWhileRevalidate, NearCache, NearCacheLag],
     &[Ttl, Expire],
     &[Ttl, NearCache, NearCacheLag, DistantRedis],
 ];
@@ -53,6 +60,18 @@ const AIMED: [&[Feature]; 8] = [
     &[AdminReplica, NearCache, NearCacheLag],
     &[NearCache, NearCacheLag, OutageCache, Rules, Lists],
 ];
+
+/// The company of the only write of a run, which commits after its client has left. Each runs with a short and a long delay.
+const LATE_COMMITS: [&[Feature]; 5] = [
+    &[],
+    &[DefaultReach, Lists, StaleWhileRevalidate, NearCache],
+    &[Rules, Lists, InMemory],
+    &[DefaultReach, Lists, Expire],
+    &[DefaultReach, Lists, Verify, DistantRedis],
+];
+
+/// Writes whose clients leave while the database has a queue.
+const QUEUED_WRITES: [&[Feature]; 2] = [&[CancelledQueries], &[DefaultReach, Lists, WriteExtensions]];
 
 /// The company of `max_executions`.
 const QUEUES: [&[Feature]; 9] = [
@@ -116,6 +135,12 @@ pub fn scenarios() -> Vec<(u64, Features)> {
     for (from, company) in (0..).step_by(100).zip(AIMED) {
         all.extend(AIMS.map(|aim| sensitive(from, union(&[aim, company, &[Ttl]]))));
     }
+    for (from, company) in (0..).step_by(100).zip(LATE_COMMITS) {
+        let features = union(&[company, &[Ttl, LockedWrite, ImpatientClients]]);
+        all.extend(all_sensitive(from, features.clone(), commits_after_window).take(1));
+        all.extend(all_sensitive(from, features, |scenario| !commits_after_window(scenario)).take(1));
+    }
+    all.extend(QUEUED_WRITES.map(|company| sensitive(0, union(&[company, &[Ttl, Writes, Crawler, ImpatientClients]]))));
     all.extend(QUEUES.map(|company| sensitive(0, union(&[company, &[MaxExecutions]]))));
     for (overload, seeds) in OVERLOADS {
         for company in [&[overload][..], &[overload, Shedding]] {
@@ -178,6 +203,11 @@ fn all_sensitive(
 /// Returns whether the worst episodes hit a busy database, whose clients wait long enough for a queue to stand.
 fn is_harsh(scenario: &Scenario) -> bool {
     scenario.load >= 0.8 && scenario.patience >= 2000 && scenario.episodes.iter().all(Episode::is_worst)
+}
+
+/// Returns whether a write commits so long after its client has left that only a repeated invalidation can reveal it.
+fn commits_after_window(scenario: &Scenario) -> bool {
+    visits(scenario).iter().any(|visit| visit.cost * scenario.query as f64 > (scenario.patience + 5000) as f64)
 }
 
 /// Returns whether the writer is cut off for less time after its write than `verify` waits, while all hits are checked.

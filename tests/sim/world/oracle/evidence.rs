@@ -6,16 +6,15 @@ use std::{
     ptr,
 };
 
-use super::{CATCH_UP, GATHER, LEASE, NOTICE, excuse::Excuses, length, overlap};
+use super::{CATCH_UP, GATHER, LEASE, NOTICE, excuse::Excuses, invalidations::Invalidation, length, overlap};
 use crate::{
     clock::Ms,
     feature::{Feature, Feature::*},
     handler::recording_time,
     history::{Execution, FOREVER, Fault, Finish, History, Request},
-    ladder,
     page::Page,
     scenario::{Scenario, TRAFFIC},
-    traffic::{Action, Commit, Visit},
+    traffic::Visit,
 };
 
 pub struct Evidence<'a> {
@@ -27,6 +26,9 @@ pub struct Evidence<'a> {
     /// The reads with the layer, in the order of their start.
     pages: BTreeMap<Page, (Vec<&'a Request>, Vec<&'a Execution>)>,
     pub(super) writes: Vec<&'a Execution>,
+    pub(super) invalidations: Vec<Invalidation>,
+    /// The invalidations of each write without their repeats, by its request.
+    pub(super) by_writes: BTreeMap<usize, Vec<Invalidation>>,
     pub(super) stops: Vec<(usize, Ms)>,
     /// For each millisecond, the number of earlier ones in which the database was [busy](Self::busy_time).
     busy: Vec<Ms>,
@@ -54,10 +56,14 @@ impl<'a> Evidence<'a> {
             excuses,
             pages,
             writes,
+            invalidations: Vec::new(),
+            by_writes: BTreeMap::new(),
             stops: stops(with),
             busy: Vec::new(),
             growing_queues: Vec::new(),
         };
+        evidence.invalidations = evidence.find_invalidations();
+        evidence.by_writes = evidence.writes.iter().map(|it| (it.request, evidence.invalidations_by(it))).collect();
         evidence.busy = evidence.count_busy();
         let processes: BTreeSet<_> = with.requests.iter().map(|request| Some(request.process)).chain([None]).collect();
         evidence.growing_queues =
@@ -221,22 +227,6 @@ impl<'a> Evidence<'a> {
         self.hit(caller).filter(|_| self.scenario.has(Verify) && caller.waiting().end <= execution.start)
     }
 
-    /// Returns how a write has ended.
-    pub(super) fn commit(&self, write: &Execution) -> Commit {
-        let is_committed =
-            || self.with.changes.iter().any(|change| ptr::eq(&self.with.executions[change.execution], write));
-        match self.visits[self.caller(write).visit].action {
-            Action::Write(planned) if write.finish() == Some(Finish::Whole) || is_committed() => planned,
-            // A write whose query has failed names no tags either.
-            _ => Commit::ThenError,
-        }
-    }
-
-    /// Returns the window that a write has opened for a page, or `None` if it does not concern that page.
-    pub(super) fn window(&self, write: &Execution, page: Page) -> Option<Ms> {
-        ladder::window(self.scenario, write.page, self.commit(write), page)
-    }
-
     /// Returns the faults of a kind that were under way during a span, or had ended less than `after` before it.
     pub(super) fn faults(
         &self,
@@ -270,6 +260,12 @@ impl<'a> Evidence<'a> {
     pub(super) fn last_awake(&self, process: usize, now: Ms) -> Ms {
         let freezes = self.faults(|fault| fault == Freeze, now..now, self.round_trips());
         freezes.filter(|fault| fault.process == Some(process)).map(|fault| fault.span.start).fold(now, Ms::min)
+    }
+
+    /// Returns `now`, or the end of a freeze in which the process is.
+    pub(super) fn next_awake(&self, process: usize, now: Ms) -> Ms {
+        let freezes = self.faults(|fault| fault == Freeze, now..now, 0);
+        freezes.filter(|fault| fault.process == Some(process)).map(|fault| fault.span.end).fold(now, Ms::max)
     }
 
     /// Returns when a process was killed, or was killed at the latest at the end of a graceful shutdown.

@@ -110,12 +110,17 @@ fn due(evidence: &Evidence<'_>) -> Option<(Page, Range<Ms>)> {
     // A later execution may be an early refresh, which compares nothing.
     let is_check = check.ended_at() < cached.start + scenario.lifetime() / 2;
     // A write explains the difference, or its window has made the cached response provisional.
-    let is_written = evidence.writes.iter().any(|write| {
-        let delays = evidence.outages(write.process, write.ended_at()..end).map(|fault| fault.span.end + CATCH_UP);
-        let arrived = delays.fold(write.ended_at(), Ms::max) + evidence.round_trips();
-        let since = evidence.caller(cached).start;
-        evidence.window(write, page).is_some_and(|window| overlap(&(write.start..arrived + window), &(since..end)))
+    let since = evidence.caller(cached).start;
+    let is_changed = evidence.with.changes.iter().any(|change| {
+        let write = &evidence.with.executions[change.execution];
+        change.page == page && evidence.window(write, page).is_some() && overlap(&write.working(), &(since..end))
     });
+    let is_written = is_changed
+        || evidence.invalidations(page).any(|write| {
+            let delays = evidence.outages(write.process, write.span.end..end).map(|fault| fault.span.end + CATCH_UP);
+            let arrived = delays.fold(write.span.end, Ms::max) + evidence.round_trips();
+            overlap(&(write.span.start..arrived + write.window), &(since..end))
+        });
     let is_interrupted = evidence.is_cut_off(check.process, span.clone())
         || evidence.faults(Feature::stops_a_replica, span.clone(), 0).any(|it| it.process == Some(check.process))
         || difference.executions().any(|it| it.failed_at().is_some());

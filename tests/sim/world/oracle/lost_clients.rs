@@ -7,6 +7,7 @@ use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
     history::{End, Execution, FOREVER, Fault, Finish, History, Request},
+    ladder::Target,
     page::Page,
     scenario::TRAFFIC,
 };
@@ -140,11 +141,11 @@ fn displaced_by_idle_permits(evidence: &Evidence<'_>) -> u64 {
     idle.map(|span| evidence.busy_time(span)).sum::<Ms>() / evidence.scenario.query
 }
 
-/// Returns the queries that the layer has kept for a retry, and that the departure of their client would have cancelled without it.
+/// Returns the reads that the layer has kept for a retry, and that the departure of their client would have cancelled without it.
 fn abandoned_queries(evidence: &Evidence<'_>) -> u64 {
     let is_abandoned = |it: &&Execution| {
         let caller = evidence.caller(it);
-        caller.has_left() && !evidence.needs_permit(caller) && it.read_at > Some(caller.ended_at())
+        !it.is_write && caller.has_left() && !evidence.needs_permit(caller) && it.read_at > Some(caller.ended_at())
     };
     let kept = evidence.with.executions.iter().filter(is_abandoned).count().min(KEPT * evidence.scenario.replicas);
     when(evidence.scenario.has(CancelledQueries), kept as u64)
@@ -203,10 +204,9 @@ fn waits_twice(evidence: &Evidence<'_>, request: &Request) -> bool {
     let executions = evidence.executions(request.page);
     let mut joined = executions.iter().filter(|it| (it.start..it.ended_at()).contains(&request.start));
     joined.any(|first| {
-        let is_purged = evidence.writes.iter().any(|write| {
-            let is_between =
-                (first.start..=request.start + CONFIRMED + evidence.round_trips()).contains(&write.ended_at());
-            is_between && write.page != request.page && evidence.window(write, request.page).is_some()
+        let is_purged = evidence.invalidations(request.page).any(|write| {
+            overlap(&(first.start..request.start + CONFIRMED + evidence.round_trips()), &write.span)
+                && !write.targets.contains(&Target::Uri(request.page))
         });
         let closed = first.working().end + HELD_BACK.min(first.ended_at() - first.working().end);
         let handover = first.working().end..=closed + BUDGET;

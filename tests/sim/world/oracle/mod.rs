@@ -8,11 +8,13 @@ mod evidence;
 mod excuse;
 mod findings;
 mod goodput;
+mod invalidations;
 mod lost_clients;
 mod never_silent;
 mod never_worse;
 mod once;
 mod right;
+mod rows;
 
 use std::{ops::Range, str::FromStr};
 
@@ -52,12 +54,16 @@ pub enum Symptom {
     OldPage,
     /// A page that was read after a write, but before the database showed it, and is served for much longer than that lag.
     OldAfterLag,
-    /// A page from before a write that committed and then failed.
+    /// A page from before a write that has failed, or whose client has left.
     OldAfterFailedWrite,
+    /// A page that was read after such a write, but before its commit, and outlasts the repeated invalidations.
+    OldAfterLateCommit,
     /// A finished response beyond its lifetime and its stale windows.
     Expired,
     /// The same for a body that was still streaming.
     ExpiredStream,
+    /// A write has left other rows than without the layer, has started at another time, or has not ended with its client.
+    ChangedWrite,
 
     // 2. Bounded.
     /// The database had more reads than `max_executions` allows.
@@ -112,8 +118,16 @@ impl FromStr for Symptom {
 
 /// Returns the first violation with each symptom. Only the check for "never silent" receives the log.
 pub fn violations(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
-    let checks =
-        [panics, right::check, bounded::check, never_worse::check, lost_clients::check, goodput::check, once::check];
+    let checks = [
+        panics,
+        right::check,
+        rows::check,
+        bounded::check,
+        never_worse::check,
+        lost_clients::check,
+        goodput::check,
+        once::check,
+    ];
     let mut all: Vec<_> = checks.into_iter().flat_map(|check| check(evidence)).collect();
     all.extend(never_silent::check(evidence, log));
 

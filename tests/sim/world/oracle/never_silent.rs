@@ -24,9 +24,6 @@ const STANDING: Ms = 1000;
 /// The default of `max_work`.
 const MAX_WORK: Ms = 60_000;
 
-/// A write is reported once it has outlived its client by this time.
-const DETACHED: Ms = 5000;
-
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
     NoRedis,
@@ -36,7 +33,6 @@ enum Cause {
     BeyondLimit,
     FailingWork,
     SlowWork,
-    DetachedWrite,
     Undelivered,
     Stall,
     Cut,
@@ -51,7 +47,7 @@ enum Cause {
 }
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 24] = [
+const PHRASES: [(&str, Cause); 23] = [
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -62,7 +58,6 @@ const PHRASES: [(&str, Cause); 24] = [
     ("has failed, so callers receive the stored result", Cause::FailingWork),
     ("keeps failing", Cause::FailingWork),
     ("takes longer than 60s", Cause::SlowWork),
-    ("still runs 5s after its client left", Cause::DetachedWrite),
     ("`drain` has given up on invalidations", Cause::Undelivered),
     ("has stalled", Cause::Stall),
     ("broke off", Cause::Cut),
@@ -106,9 +101,7 @@ pub fn check(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
         };
         warnings.push((cause, line));
 
-        // Each route has its own warning about detached writes.
-        let subject = if cause == Cause::DetachedWrite { text } else { phrase };
-        if let Some(before) = last.insert((process, subject), at).filter(|before| at - before < QUIET) {
+        if let Some(before) = last.insert((process, phrase), at).filter(|before| at - before < QUIET) {
             let is_another =
                 cause == Cause::NoRedis && evidence.outages(process, at..at).any(|it| it.span.start >= before);
             if !evidence.excuses.grant(Excuse::Outage, is_another) {
@@ -198,14 +191,10 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::SlowWork => {
             executions.any(|it| it.process == process && it.start + MAX_WORK <= at && at <= it.ended_at())
         }
-        // After its handler, a write still waits for its invalidation.
-        Cause::DetachedWrite => executions.filter(|it| it.is_write && it.process == process).any(|it| {
-            let request = &with.requests[it.request];
-            request.has_left() && request.ended_at() + DETACHED <= at && overlap(&it.working(), &lately)
+        Cause::Undelivered => evidence.invalidations.iter().filter(|it| it.process == process).any(|it| {
+            overlap(&(it.span.start..it.span.end + evidence.round_trips()), &(at..at))
+                || evidence.is_cut_off(process, lately.clone())
         }),
-        Cause::Undelivered => executions
-            .filter(|it| it.is_write && it.process == process)
-            .any(|it| overlap(&it.working(), &lately) || evidence.is_cut_off(process, lately.clone())),
         Cause::Stall => {
             executions.any(|it| it.stalled_at.is_some_and(|stalled| overlap(&(stalled..it.ended_at()), &lately)))
         }
@@ -222,7 +211,9 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
         Cause::Private => scenario.has(PrivatePages) && saves_little(evidence, process, at),
         Cause::DiskFails => scenario.has(NoDisk),
         Cause::LacksRules => {
-            !scenario.has(Everything)
+            scenario.has(DefaultReach)
+                && scenario.has(MaxAge)
+                && !scenario.has(Everything)
                 && !scenario.has(Rules)
                 && evidence.writes.iter().any(|it| lately.contains(&it.ended_at()))
         }

@@ -6,7 +6,7 @@ use tower_singleflight::Outcome;
 
 use super::{
     BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation,
-    findings::may_invalidate, overlap,
+    findings::may_invalidate, invalidations::Invalidation, overlap,
 };
 use crate::{
     clock::{Ms, Time},
@@ -163,17 +163,20 @@ fn joined_flight(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     running.map(|other| began(evidence, other)).fold(arrival, Ms::min)
 }
 
+/// Returns whether a write has outdated `first`. Repeats of its invalidation need an excuse.
 fn is_written(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
-    has_write(evidence, first.page, began(evidence, first)..=second.start)
+    let between = began(evidence, first)..=second.start;
+    evidence.invalidations(first.page).any(|it| it.repeats.is_none() && is_between(evidence, it, &between))
 }
 
 fn has_write(evidence: &Evidence<'_>, page: Page, between: RangeInclusive<Ms>) -> bool {
-    evidence.writes.iter().any(|write| {
-        let ended = write.ended_at();
-        let waits_for_redis = || *between.start() <= ended + BUDGET && evidence.is_cut_off(write.process, ended..ended);
-        let is_between = write.working().end <= *between.end() && (*between.start() <= ended || waits_for_redis());
-        is_between && evidence.window(write, page).is_some()
-    })
+    evidence.invalidations(page).any(|it| is_between(evidence, it, &between))
+}
+
+fn is_between(evidence: &Evidence<'_>, invalidation: &Invalidation, between: &RangeInclusive<Ms>) -> bool {
+    let sent = invalidation.span.end;
+    let waits_for_redis = || *between.start() <= sent + BUDGET && evidence.is_cut_off(invalidation.process, sent..sent);
+    invalidation.span.start <= *between.end() && (*between.start() <= sent || waits_for_redis())
 }
 
 /// Returns an execution that should have made `second` needless.
@@ -196,16 +199,16 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let is_streaming = first.page.is_streamed() && has_head;
 
     // In the window of a write, a result lasts for the time since that write.
-    let earlier_writes = evidence.writes.iter().filter(|write| write.ended_at() <= first.start);
-    let ages = earlier_writes.filter_map(|write| {
-        let retried = evidence.outages(write.process, write.ended_at()..first.start).map(|it| it.span.end + NOTICE);
-        let age = began(evidence, first).saturating_sub(retried.fold(write.ended_at(), Ms::max));
-        (age < evidence.window(write, first.page)?).then_some(age)
-    });
-    let has_settled = ages.min().is_some_and(|age| match is_streaming {
-        true => second.start >= first.start + age,
-        false => second.start >= shared_until(evidence, first, age / 2),
-    });
+    let has_settled = |write: &Invalidation| {
+        let retried = evidence.outages(write.process, write.span.end..first.start).map(|it| it.span.end + NOTICE);
+        let age = began(evidence, first).saturating_sub(retried.fold(write.span.end, Ms::max));
+        let settled = if is_streaming { first.start + age } else { shared_until(evidence, first, age / 2) };
+        write.span.end <= first.start && age < write.window && second.start >= settled
+    };
+    let invalidations = |repeats| evidence.invalidations(first.page).filter(move |it| it.repeats == repeats);
+    let since_first = began(evidence, first)..=second.start;
+    let is_repeated =
+        |excuse| invalidations(Some(excuse)).any(|it| is_between(evidence, it, &since_first) || has_settled(it));
 
     // Without Redis, only a running execution on the same replica can be shared.
     let is_apart = first.process != second.process || first.ended_at() <= second.start;
@@ -269,7 +272,9 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let excuses = [
         (EarlyRefresh, second.start >= shared_until(evidence, first, lifetime / 2)),
         (LateJoin, is_streaming && (second.start >= first.start + joinable || !is_read())),
-        (LateWrite, has_settled),
+        (LateWrite, invalidations(None).any(has_settled)),
+        (LateCommit, is_repeated(LateCommit)),
+        (OuterCommit, is_repeated(OuterCommit)),
         (LostLeader, has_stopped && (is_apart || is_streaming)),
         (
             Outage,
@@ -308,7 +313,7 @@ fn runs_own_work(evidence: &Evidence<'_>, execution: &Execution) -> bool {
 fn outlasted_flights(evidence: &Evidence<'_>, arrival: Ms, execution: &Execution) -> usize {
     let is_outlasted = |other: &&&Execution| {
         let is_over = other.stalled_at.unwrap_or(other.ended_at()).min(result_at(other)) <= execution.start
-            || is_written(evidence, other, execution);
+            || has_write(evidence, other.page, began(evidence, other)..=execution.start);
         other.start < execution.start && arrival <= other.ended_at() + evidence.round_trips() && is_over
     };
     let outlasted = evidence.executions(execution.page).iter().filter(is_outlasted).count();
@@ -383,15 +388,14 @@ fn one_more(evidence: &Evidence<'_>, rivals: &[&Execution], second: &Execution) 
     let is_at_an_edge = outages.any(|fault| between.start <= fault.span.start || fault.span.end <= between.end);
 
     // Each write that an outage has delayed ends a flight when it arrives, and again when its writer retries it for lack of a reply.
-    let late_writes = evidence.writes.iter().filter(|write| {
-        let mut delays = evidence.outages(write.process, write.ended_at()..first.start);
-        write.ended_at() <= first.start
+    let late_writes = evidence.invalidations(first.page).filter(|write| {
+        let sent = write.span.end;
+        let mut delays = evidence.outages(write.process, sent..first.start);
+        sent <= first.start
             && delays.any(|it| {
-                let is_pending =
-                    it.span.start <= write.ended_at() && (it.span.end..it.span.end + CATCH_UP).contains(&second.start);
-                is_pending || first.start < write.ended_at() + CATCH_UP
+                let is_pending = it.span.start <= sent && (it.span.end..it.span.end + CATCH_UP).contains(&second.start);
+                is_pending || first.start < sent + CATCH_UP
             })
-            && evidence.window(write, first.page).is_some()
     });
 
     let ended_flights = usize::from(is_at_an_edge) + 2 * late_writes.count();

@@ -2,21 +2,22 @@
 
 use std::{iter::successors, ops::Range};
 
-use super::{BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when};
+use super::{
+    BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when, invalidations::GRACE,
+};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
     history::{Change, End, Execution, FOREVER, Fault, Finish, Request},
     page::Page,
     scenario::UNREPLICATED,
-    traffic::Commit,
 };
 
 /// The time that the replicas take to learn that a shared body has ended.
 const CLOSING: Ms = 1000;
 
-/// The time for which a page may outlive a write that has failed after its commit.
-const AFTER_FAILED_WRITE: Ms = 1000;
+/// What the bound for a commit after a failure or a drop grants beyond twice its delay.
+const AFTER_LATE_COMMIT: Ms = 2000;
 
 /// The time for which a body can be joined after the lifetime that it declares.
 const LATE: Ms = 250;
@@ -50,11 +51,12 @@ pub fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
 pub(super) fn is_undelivered(evidence: &Evidence<'_>, request: &Request, change: &Change, at: Ms) -> bool {
     let Some(execution) = evidence.source(request) else { return false };
     let answer = Answer { evidence, request, execution };
-    let write = &evidence.with.executions[change.execution];
+    let missed = answer.missed(change);
 
-    let sent = write.ended_at() + evidence.round_trips() + when(answer.is_undone(write), UNREPLICATED);
-    at <= answer.caught_up(&[write.process], write.ended_at(), sent)
-        || answer.is_lost(write, execution.read_at >= Some(change.committed))
+    let sent = missed.sent + evidence.round_trips() + when(answer.is_undone(&missed), UNREPLICATED);
+    at <= answer.caught_up(&[missed.write.process], missed.sent, sent)
+        || missed.needs_repeat && at <= sent
+        || answer.is_lost(&missed, execution.read_at >= Some(change.committed))
 }
 
 type Finding = Option<(Symptom, String)>;
@@ -66,7 +68,23 @@ struct Answer<'a> {
     execution: &'a Execution,
 }
 
-impl Answer<'_> {
+/// A change that a response lacks.
+struct Missed<'a> {
+    change: &'a Change,
+    write: &'a Execution,
+    /// The write has failed, or its client has left.
+    is_unknown: bool,
+    /// The response was read before the database showed the change, but after the write had committed or ended.
+    is_refill: bool,
+    /// The write has expired the page only by the end of a grace, because it continues a series.
+    is_in_series: bool,
+    /// Neither the first invalidation nor its window removes the response, so only a repeat of the schedule can.
+    needs_repeat: bool,
+    /// The time of the invalidation that the response must not outlast.
+    sent: Ms,
+}
+
+impl<'a> Answer<'a> {
     fn wrong(&self) -> Finding {
         let Self { evidence, request, execution } = *self;
         let text = if execution.page != request.page {
@@ -100,43 +118,72 @@ impl Answer<'_> {
         Some((symptom, text))
     }
 
+    fn missed(&self, change: &'a Change) -> Missed<'a> {
+        let Self { evidence, execution, .. } = *self;
+        let write = &evidence.with.executions[change.execution];
+        let ended = write.ended_at();
+        let is_unknown = write.finish() != Some(Finish::Whole);
+        let is_refill = execution.read_at >= Some(change.committed.min(ended));
+        let is_in_series = is_unknown && !evidence.starts_series(write, change.page);
+
+        let window = evidence.window(write, change.page).unwrap_or(0);
+        let is_late = is_refill && (ended < change.committed || change.committed + window < change.visible);
+        // Soft purges have no grace, so a series only skips them.
+        let needs_repeat = is_unknown && (is_late || is_in_series && evidence.scenario.has(Expire));
+        let since = if is_late { ended.max(change.visible) } else { ended };
+        let sent = if needs_repeat { evidence.next_repeat(write.process, change.page, since) } else { ended };
+        Missed { change, write, is_unknown, is_refill, is_in_series, needs_repeat, sent }
+    }
+
     /// Returns the symptom if the response should have had a change that it lacks.
-    fn overdue(&self, change: &Change) -> Option<Symptom> {
+    fn overdue(&self, change: &'a Change) -> Option<Symptom> {
         let Self { evidence, request, execution } = *self;
         let Evidence { scenario, excuses, .. } = evidence;
-        let write = &evidence.with.executions[change.execution];
-        let commit = evidence.commit(write);
-        let has_failed = write.finish() == Some(Finish::Failed);
-        let lag = change.visible - change.committed;
-        let is_refill = lag > 0 && execution.read_at >= Some(change.committed);
+        if request.start <= change.committed {
+            return None;
+        }
+        let missed = self.missed(change);
+        let Missed { write, is_unknown, is_refill, is_in_series, needs_repeat, .. } = missed;
         // The `purge_all` of an import removes what is older, and opens no window. Only its request does, which expires.
         let is_purged = write.page == Page::Import && !is_refill;
-        let only_expires = has_failed || scenario.has(Expire) && commit == Commit::Confirmed && !is_purged;
+        let only_expires = is_unknown || scenario.has(Expire) && !evidence.is_accepted(write) && !is_purged;
 
         let answered = evidence.caller(write).end.filter(|(_, end)| matches!(end, End::Whole | End::Error));
         let acknowledged = answered.map_or(write.ended_at().max(change.committed), |(at, _)| at);
-        let keeps_stale = only_expires && (!has_failed || execution.start <= acknowledged + evidence.round_trips());
-        let due = acknowledged + when(keeps_stale, scenario.stale_while_revalidate);
+        let due = acknowledged + when(only_expires && scenario.has(Expire), scenario.stale_while_revalidate);
         if request.start <= due || is_refill && request.start <= change.visible {
             return None;
         }
 
+        let lag = change.visible - change.committed;
         let produced = execution.ended_at().min(execution.working().end + LEASE) - execution.start;
-        let settling = 2 * lag + produced + MARGIN + when(has_failed, AFTER_FAILED_WRITE);
+        let settling = 2 * lag + produced + MARGIN + when(is_unknown, GRACE);
+        let graced = produced + MARGIN + GRACE;
+        let delay = change.visible.saturating_sub(write.ended_at());
+        let repeated = write.ended_at() + (2 * delay + AFTER_LATE_COMMIT).max(delay + graced);
+        let in_doubt = match (is_refill, needs_repeat) {
+            (true, true) => repeated.saturating_sub(acknowledged),
+            (true, false) => 0,
+            (false, _) => when(is_in_series, graced),
+        };
+
         let is_kept = is_refill || only_expires;
-        let is_covered = evidence.window(write, change.page).is_some_and(|window| !is_refill || lag <= window);
+        let window = evidence.window(write, change.page);
+        let is_covered = window.is_some_and(|window| !is_refill || lag <= window || needs_repeat);
         let is_in_transit = match scenario.near_cache_lag {
             0 => scenario.has(NearCache) || only_expires,
-            _ => has_failed || only_expires && !self.is_near_hit_with_lag(),
+            _ => is_in_series || only_expires && !self.is_near_hit_with_lag(),
         };
         let allowances = [
             (InTransit, when(is_in_transit || answered.is_none(), evidence.round_trips())),
-            (LateWrite, when(is_refill || has_failed, settling)),
-            (Outage, self.delivered(write, change, is_kept, answered.is_some()).saturating_sub(acknowledged)),
+            (LateWrite, when(is_refill && !needs_repeat, settling)),
+            (LateCommit, in_doubt),
+            (Outage, self.delivered(&missed, is_kept, answered.is_some()).saturating_sub(acknowledged)),
             (InsteadOfError, when(is_kept, if self.replaces_error() { FOREVER } else { self.instead_of_wait() })),
-            (UnseenWrite, when(!is_covered || self.is_lost(write, is_refill), FOREVER)),
+            (UnseenWrite, when(!is_covered || self.is_lost(&missed, is_refill), FOREVER)),
         ];
-        (!excuses.cover(request.start - due, &allowances)).then_some(match (has_failed, is_refill) {
+        (!excuses.cover(request.start - due, &allowances)).then_some(match (is_unknown, is_refill) {
+            (true, true) if needs_repeat => Symptom::OldAfterLateCommit,
             (true, _) => Symptom::OldAfterFailedWrite,
             (false, true) => Symptom::OldAfterLag,
             (false, false) => Symptom::OldPage,
@@ -144,17 +191,18 @@ impl Answer<'_> {
     }
 
     /// Returns the time until which outages can have kept a write from the replica of the request, or zero.
-    fn delivered(&self, write: &Execution, change: &Change, is_kept: bool, is_answered: bool) -> Ms {
+    fn delivered(&self, missed: &Missed<'_>, is_kept: bool, is_answered: bool) -> Ms {
         let Self { evidence, request, execution } = *self;
-        let sending = write.ended_at()..write.ended_at().max(change.visible) + evidence.round_trips();
-        let is_undone = self.is_undone(write);
+        let Missed { change, write, sent, .. } = *missed;
+        let sending = sent..sent.max(change.visible) + evidence.round_trips();
+        let is_undone = self.is_undone(missed);
         if request.process == write.process && !is_kept && !is_undone {
             // The writer knows of its own removal. If its client has left, nothing shows when it stopped waiting for Redis.
-            return when(!is_answered && evidence.is_cut_off(write.process, sending), write.ended_at() + BUDGET);
+            return when(!is_answered && evidence.is_cut_off(write.process, sending), sent + BUDGET);
         }
 
         // With a lag, a near hit can only lack a write that has not returned, or that Redis lacks too.
-        let has_waited = is_answered && write.finish() != Some(Finish::Failed) && !is_undone;
+        let has_waited = is_answered && !missed.is_in_series && !missed.needs_repeat && !is_undone;
         let both = [write.process, request.process];
         let processes = if has_waited && self.is_near_hit_with_lag() { &both[..1] } else { &both };
         let caught_up = self.caught_up(processes, sending.start, sending.end + when(is_undone, UNREPLICATED));
@@ -216,19 +264,19 @@ impl Answer<'_> {
         successors(end(to), |last| end(*last).filter(|later| later > last)).last().unwrap_or(0)
     }
 
-    fn is_undone(&self, write: &Execution) -> bool {
-        let unreplicated = write.ended_at()..write.ended_at() + UNREPLICATED + self.evidence.round_trips();
+    fn is_undone(&self, missed: &Missed<'_>) -> bool {
+        let unreplicated = missed.sent..missed.sent + UNREPLICATED + self.evidence.round_trips();
         self.evidence.has_fault(|fault| fault == RedisFailover, unreplicated, 0)
     }
 
     /// Returns whether the writer has died before Redis had its invalidation, or Redis has lost the window before a refill.
-    fn is_lost(&self, write: &Execution, is_refill: bool) -> bool {
+    fn is_lost(&self, missed: &Missed<'_>, is_refill: bool) -> bool {
         let Self { evidence, execution, .. } = *self;
-        let sent = write.ended_at() + evidence.round_trips();
-        let retried =
-            self.caught_up(&[write.process], write.ended_at(), sent + when(self.is_undone(write), UNREPLICATED));
-        evidence.death(write.process) <= sent.max(retried)
-            || is_refill && evidence.has_fault(Feature::loses_data, write.ended_at()..execution.ended_at(), 0)
+        let Missed { write, sent, needs_repeat, .. } = *missed;
+        let arrived = sent + evidence.round_trips();
+        let retried = self.caught_up(&[write.process], sent, arrived + when(self.is_undone(missed), UNREPLICATED));
+        evidence.death(write.process) <= arrived.max(retried)
+            || is_refill && !needs_repeat && evidence.has_fault(Feature::loses_data, sent..execution.ended_at(), 0)
     }
 
     /// Returns whether the handler has failed for this page, and has had no chance since to show that it works again.
