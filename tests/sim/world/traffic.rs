@@ -55,6 +55,11 @@ impl Visit {
     pub fn is_write(&self) -> bool {
         matches!(self.action, Action::Write(_))
     }
+
+    /// Returns whether it is the write that waits for a row lock, and holds its connection meanwhile.
+    pub fn is_locked(&self) -> bool {
+        self.cost > COSTS.end
+    }
 }
 
 /// Returns the visits in the order of their arrival.
@@ -77,6 +82,9 @@ struct Traffic<'a> {
 }
 
 const READ: Action = Action::Read(Pace::Fast);
+
+/// The times of ordinary queries, as multiples of the mean.
+const COSTS: Range<f64> = 0.7..1.3;
 
 impl Traffic<'_> {
     fn steady_reads(&mut self) {
@@ -214,7 +222,7 @@ impl Traffic<'_> {
     }
 
     fn add(&mut self, random: &mut StdRng, at: Ms, page: Page, action: Action) {
-        self.visits.push(Visit { at, page, action, cost: random.random_range(0.7..1.3), route: random.random() });
+        self.visits.push(Visit { at, page, action, cost: random.random_range(COSTS), route: random.random() });
     }
 }
 

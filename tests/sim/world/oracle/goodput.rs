@@ -62,7 +62,15 @@ fn low_goodput(evidence: &Evidence<'_>, window: Range<Ms>) -> Option<Violation> 
 fn possible(evidence: &Evidence<'_>, window: &Range<Ms>) -> Vec<Ms> {
     let Evidence { scenario, visits, .. } = evidence;
     let mut connections = vec![window.start; scenario.pool];
-    let answers = visits.iter().filter(|visit| window.contains(&visit.at)).filter_map(|visit| {
+    let locked = evidence.writes.iter().find(|write| visits[evidence.caller(write).visit].is_locked());
+    let mut lock = locked.and_then(|write| Some(write.read_at?..write.left_database?));
+
+    let answers = visits.iter().filter(|visit| window.contains(&visit.at) && !visit.is_locked()).filter_map(|visit| {
+        // A write that waits for a row lock keeps its connection from all others, with any layer.
+        if let Some(lock) = lock.take_if(|lock| lock.start <= visit.at) {
+            let taken = connections.iter_mut().min()?;
+            *taken = lock.end.max(*taken);
+        }
         let free = connections.iter_mut().min().filter(|free| **free <= visit.at + scenario.query / 2)?;
         *free = visit.at.max(*free) + (scenario.query as f64 * visit.cost) as Ms;
         Some(*free)
