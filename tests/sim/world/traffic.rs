@@ -55,6 +55,11 @@ impl Visit {
     pub fn is_write(&self) -> bool {
         matches!(self.action, Action::Write(_))
     }
+
+    /// Returns whether it is the write that waits for a row lock, and holds its connection meanwhile.
+    pub fn is_locked(&self) -> bool {
+        self.cost > COSTS.end
+    }
 }
 
 /// Returns the visits in the order of their arrival.
@@ -63,6 +68,7 @@ pub fn visits(scenario: &Scenario) -> Vec<Visit> {
     traffic.steady_reads();
     traffic.writes();
     traffic.racing_writes();
+    traffic.locked_write();
     traffic.episodes();
     traffic.aimed_writes();
 
@@ -76,6 +82,9 @@ struct Traffic<'a> {
 }
 
 const READ: Action = Action::Read(Pace::Fast);
+
+/// The times of ordinary queries, as multiples of the mean.
+const COSTS: Range<f64> = 0.7..1.3;
 
 impl Traffic<'_> {
     fn steady_reads(&mut self) {
@@ -130,6 +139,19 @@ impl Traffic<'_> {
                 self.add(random, at, Page::Article(0), Action::Write(Commit::Confirmed));
             }
         }
+    }
+
+    fn locked_write(&mut self) {
+        let scenario = self.scenario;
+        if !scenario.has(LockedWrite) {
+            return;
+        }
+
+        let random = &mut random(scenario.seed, LockedWrite);
+        let at = random.random_range(2000..4000);
+        let page = if scenario.has(Favorites) { Page::Favorite(0) } else { Page::Article(0) };
+        let cost = one_of(random, &[2500.0, 4000.0, 8000.0]) / scenario.query as f64;
+        self.visits.push(Visit { at, page, action: Action::Write(Commit::Confirmed), cost, route: random.random() });
     }
 
     fn episodes(&mut self) {
@@ -200,7 +222,7 @@ impl Traffic<'_> {
     }
 
     fn add(&mut self, random: &mut StdRng, at: Ms, page: Page, action: Action) {
-        self.visits.push(Visit { at, page, action, cost: random.random_range(0.7..1.3), route: random.random() });
+        self.visits.push(Visit { at, page, action, cost: random.random_range(COSTS), route: random.random() });
     }
 }
 
