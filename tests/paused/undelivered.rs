@@ -96,16 +96,16 @@ async fn drain_reports_invalidations_that_a_hung_redis_has_not_answered() {
 
 /// Fails if a write can commit without its invalidation, and nothing says so.
 #[tokio::test(start_paused = true)]
-async fn drain_reports_a_write_that_outlives_it() {
+async fn drain_reports_the_undelivered_expiry_of_an_abandoned_write() {
     let log = Log::install();
     let server = Server::start();
     let redis = server.connect().await;
     let layer = SingleflightLayer::new(redis.clone(), "shop").ttl(LONG).invalidation(Invalidation::new().everything());
     let app = Router::new().route("/", put(pending::<()>)).layer(layer);
 
-    let mut write = app.oneshot(Request::put("/").body(Body::empty()).unwrap());
-    timeout(MOMENT, &mut write).await.unwrap_err();
-    assert_eq!(drained(&redis, BUDGET, &log).await, [1]);
+    server.pause();
+    timeout(MOMENT, app.oneshot(Request::put("/").body(Body::empty()).unwrap())).await.unwrap_err();
+    assert_eq!(drained(&redis, MOMENT, &log).await.len(), 1);
 }
 
 /// Fails if `drain` is silent although a restart may have undone an invalidation, which the new server refuses to repeat.

@@ -10,7 +10,7 @@ use std::{
 
 use axum::{
     Extension, Router,
-    body::{Body, Bytes},
+    body::{Body, Bytes, HttpBody},
     extract::Request,
     http::{Method, StatusCode},
     response::{IntoResponse, Response},
@@ -259,7 +259,8 @@ async fn send(app: Router, request: http::request::Builder) -> ((u16, String), O
 
         // With a declared length, the last byte ends the response, and a server need not poll the body again.
         let mut text = String::new();
-        while number("content-length") != Some(text.len())
+        while !body.is_end_stream()
+            && number("content-length") != Some(text.len())
             && let Some(frame) = body.frame().await
         {
             text += &String::from_utf8_lossy(&frame.unwrap().into_data().unwrap_or_default());
