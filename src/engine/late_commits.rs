@@ -3,8 +3,8 @@
 //! For example, an `UPDATE` waits for a row lock, and its client leaves. A reader caches the old row, and 20 s later the `UPDATE` commits.
 //! A longer window would not help, because each reader applies its own `settle`.
 //!
-//! Any client can cause such a write. So of a *series* of failures that are less than [`GRACE`] apart, only the first expires results
-//! immediately. The others keep the window open, in which results are fresh for a second, and end no flight.
+//! Any client can cause such a write. So at most one failure in each [`GRACE`] expires results immediately, and none during a flood. It
+//! starts a *series*, whose other failures keep the window open, in which results are fresh for a second, and end no flight.
 
 use std::{
     collections::HashMap,
@@ -35,6 +35,9 @@ const LATEST_COMMIT: Duration = Duration::from_secs(60);
 /// The shortest pause after the last failure. Within [`GRACE`], an invalidation would only continue a series, and would not expire the
 /// result that was stored in between.
 const MIN_PAUSE: Duration = GRACE.saturating_add(Duration::from_millis(100));
+
+/// A series with this many further failures is a flood, which ends only with a pause of [`GRACE`].
+const FLOOD: u32 = 5;
 
 /// The greatest number of schedules of a backend handle, for its groups and for its layers.
 const MAX_SCHEDULES: usize = 10_000;
@@ -70,6 +73,8 @@ struct Schedule {
     number: WriteNumber,
     /// The last failure. The pauses that it needs are also short enough for all earlier failures.
     failed: Instant,
+    /// The first failure of the series, and the number of further ones.
+    series: (Instant, u32),
     /// Set if the next invalidation is due immediately. `drain` waits for this token, and not for the task.
     urgent: Option<TaskTrackerToken>,
     /// Set if that invalidation is the first of a series. It receives whether the store has acknowledged it.
@@ -123,7 +128,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (first, reply) = oneshot::channel();
 
         if let Some(schedule) = table.get_mut(&invalidation) {
-            let starts_series = failed - schedule.failed >= GRACE;
+            let (began, further) = schedule.series;
+            let starts_series = failed - if further < FLOOD { began } else { schedule.failed } >= GRACE;
+            schedule.series = if starts_series { (failed, 0) } else { (began, further.saturating_add(1)) };
             schedule.failed = failed;
             if starts_series {
                 schedule.first = Some(first);
@@ -151,7 +158,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let changed = Arc::new(Notify::new());
         let urgent = Some(self.unfinished.token());
         let number = self.ledger.log.next();
-        let schedule = Schedule { number, failed, urgent, first: Some(first), changed: Arc::clone(&changed) };
+        let schedule =
+            Schedule { number, failed, series: (failed, 0), urgent, first: Some(first), changed: Arc::clone(&changed) };
         table.insert(invalidation.clone(), schedule);
         // A runtime that has shut down drops the task inside `spawn`, and that takes the lock.
         drop(schedules);

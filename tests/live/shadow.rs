@@ -20,7 +20,9 @@ use reqwest::Client;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tower::ServiceExt;
-use tower_singleflight::{Group, Mode, SingleflightLayer, admin::LivePage, group::Source, settings::BackendSettings};
+use tower_singleflight::{
+    Group, Invalidation, Mode, SingleflightLayer, admin::LivePage, group::Source, settings::BackendSettings,
+};
 
 use crate::support::{
     Server,
@@ -139,6 +141,7 @@ async fn page_names_a_write_on_another_replica() {
             json!({ "address": server.url(), "application": "shop", "budget": "1m", "command_timeout": "1m" });
         let backend = serde_json::from_value::<BackendSettings>(settings).unwrap().connect().await.unwrap();
         let layer = SingleflightLayer::new(backend.clone(), "pages").ttl(Duration::from_secs(600)).mode(Mode::Shadow);
+        let layer = layer.invalidation(Invalidation::new().own_uri());
         let version = Arc::clone(&version);
         Router::new()
             .route("/", get(async move || version.load(Ordering::Relaxed).to_string()))

@@ -157,6 +157,21 @@ async fn client_that_checks_before_it_retries_sees_its_order() {
     }
 }
 
+/// Fails if a steady trickle of failures postpones each expiry, although none has happened within the last second.
+#[tokio::test(start_paused = true)]
+async fn one_failure_in_each_second_expires_immediately() {
+    let [writer, reader] = shops(|layer| layer);
+    let mut is_seen = Vec::new();
+    for orders in 1..=7 {
+        read(&reader, "/orders").await;
+        post_and_leave(&writer, "/orders/10").await;
+        sleep(millis(1)).await;
+        is_seen.push(read(&reader, "/orders").await == orders.to_string());
+        sleep(millis(299)).await;
+    }
+    assert_eq!(is_seen, [true, false, false, true, false, false, true]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn expiring_layer_serves_the_stale_page_while_it_refreshes() {
     let [writer, reader] =

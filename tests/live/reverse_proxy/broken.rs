@@ -126,9 +126,9 @@ async fn broken_upstream_receives_four_requests_for_many_clients() {
     .await;
 }
 
-/// Fails if a client can invalidate a cached response with a request that the upstream does not answer.
+/// The upstream may have committed. Fails if the old response stays.
 #[tokio::test]
-async fn change_without_response_invalidates_nothing() {
+async fn change_without_response_expires_its_uri() {
     within(async {
         let origin = Origin::start(|request, before| match request.starts_with("PUT") {
             true => Answer::Reset,
@@ -139,7 +139,7 @@ async fn change_without_response_invalidates_nothing() {
         assert_eq!((get(&proxy, "/").await.body(), get(&proxy, "/").await.body()), ("0".into(), "0".into()));
         let reply = send(&proxy, request("PUT", "/", "Content-Length: 0\r\n")).await;
         assert_eq!((reply.status(), reply.body()), (502, String::new()));
-        assert_eq!(get(&proxy, "/").await.body(), "0");
+        assert_eq!(get(&proxy, "/").await.body(), "2");
     })
     .await;
 }

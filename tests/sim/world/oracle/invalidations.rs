@@ -18,8 +18,11 @@ use crate::{
 /// The window that a 202 or a write of unknown outcome opens without `settle`.
 const DEFAULT_WINDOW: Ms = 5000;
 
-/// Writes of unknown outcome form a *series* while they are less than this apart. Only the first expires its pages immediately.
+/// A write of unknown outcome starts a *series* of this length. Only the first of a series expires its pages immediately.
 pub(super) const GRACE: Ms = 1000;
+
+/// A series with this many further writes lasts until they pause for a [`GRACE`].
+const FLOOD: usize = 5;
 
 /// The first pause of a schedule.
 const FIRST_PAUSE: Ms = 1100;
@@ -45,6 +48,20 @@ impl Invalidation {
     }
 }
 
+/// Returns those of the times of unknown outcomes that start a series.
+fn starts_of_series(mut doubts: Vec<Ms>) -> BTreeSet<Ms> {
+    doubts.sort_unstable();
+    let mut starts = BTreeSet::new();
+    let mut first = 0;
+    for (index, &at) in doubts.iter().enumerate() {
+        if index == 0 || at >= doubts[if index - first > FLOOD { index - 1 } else { first }] + GRACE {
+            first = index;
+            starts.insert(at);
+        }
+    }
+    starts
+}
+
 impl Evidence<'_> {
     /// Returns the invalidations that concern a page.
     pub(super) fn invalidations(&self, page: Page) -> impl Iterator<Item = &Invalidation> + Clone {
@@ -64,13 +81,16 @@ impl Evidence<'_> {
     /// Returns whether a write of unknown outcome has started a series for a key or tag of a page, on its process.
     pub(super) fn starts_series(&self, write: &Execution, page: Page) -> bool {
         let at = write.ended_at();
-        let is_recent = |other: &&&Execution| {
-            other.request != write.request
-                && other.process == write.process
-                && self.doubted_at(other).is_some_and(|earlier| (earlier..earlier + GRACE).contains(&at))
-        };
-        let continued: Vec<_> = self.writes.iter().filter(is_recent).flat_map(|other| self.scheduled(other)).collect();
-        self.scheduled(write).iter().any(|target| target.covers(page) && !continued.contains(target))
+        self.scheduled(write).iter().filter(|target| target.covers(page)).any(|target| {
+            let others = self.writes.iter().filter(|it| it.request != write.request && it.process == write.process);
+            let mut doubts: Vec<_> = others
+                .filter_map(|other| self.doubted_at(other).filter(|_| self.scheduled(other).contains(target)))
+                .collect();
+            // Of two in the same millisecond, either may be the first.
+            let is_alone = !doubts.contains(&at);
+            doubts.push(at);
+            is_alone && starts_of_series(doubts).contains(&at)
+        })
     }
 
     /// Returns when the schedules of a process have next invalidated a page, or [`FOREVER`] if it has exited before.
@@ -106,12 +126,12 @@ impl Evidence<'_> {
     /// Returns all invalidations of the run.
     pub(super) fn find_invalidations(&self) -> Vec<Invalidation> {
         let mut all = Vec::new();
-        let mut doubts = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut doubts = BTreeMap::<_, Vec<_>>::new();
         for write in &self.writes {
             all.extend(self.invalidations_by(write));
             if let Some(at) = self.doubted_at(write) {
                 for target in self.scheduled(write) {
-                    doubts.entry((write.process, target)).or_default().insert(at);
+                    doubts.entry((write.process, target)).or_default().push(at);
                 }
             } else if let Some(head) = self.caller(write).head
                 && self.scenario.has(WriteExtensions)
@@ -134,14 +154,15 @@ impl Evidence<'_> {
     }
 
     /// Returns when a process invalidates one key or tag, after writes of unknown outcome at these times.
-    fn schedule(&self, process: usize, doubts: BTreeSet<Ms>) -> Vec<Range<Ms>> {
+    fn schedule(&self, process: usize, doubts: Vec<Ms>) -> Vec<Range<Ms>> {
         let time_in = |events: &[(usize, Ms)]| events.iter().find(|(it, _)| *it == process).map(|(_, at)| *at);
         let exit = time_in(&self.with.exits).unwrap_or(FOREVER);
         let mut drain = time_in(&self.with.drains).map_or(FOREVER, |at| self.next_awake(process, at));
         let deploys = self.with.faults.iter().filter(|it| it.feature == Deploy && it.process == Some(process));
         let stopping = deploys.map(|it| it.span.start).min().unwrap_or(FOREVER);
 
-        let mut doubts = doubts.into_iter().peekable();
+        let starts = starts_of_series(doubts.clone());
+        let mut doubts = BTreeSet::from_iter(doubts).into_iter().peekable();
         let Some(mut failed) = doubts.next() else { return Vec::new() };
         let mut sent = failed..failed;
         let mut all = Vec::new();
@@ -158,7 +179,7 @@ impl Evidence<'_> {
                 let due = self.next_awake(process, failed.max(sent.start + pause));
                 let Some(next) = doubts.next_if(|at| *at <= due.min(drain)) else { break (due, pause == covered) };
 
-                let is_urgent = next >= failed + GRACE || next >= stopping;
+                let is_urgent = starts.contains(&next) || next >= stopping;
                 failed = next;
                 if is_urgent {
                     break (next, false);
