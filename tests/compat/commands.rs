@@ -83,6 +83,8 @@ pub enum Command {
 pub enum Layer {
     /// Caches for a day.
     Plain,
+    /// Leaves it to its version what a write invalidates.
+    DefaultReach,
     /// Has no TTL, so only waiting requests share a response.
     Uncached,
     /// Has a header, a sorted query, a constant and the user in its key.

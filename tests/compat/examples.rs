@@ -74,10 +74,13 @@ fn source(directory: &Path) -> String {
     files.map(|file| fs::read_to_string(file).unwrap()).collect()
 }
 
-/// Returns the paths that are passed to axum's `route`.
+/// Returns the paths that are passed to axum's `route`. A rule with a method is none.
 fn routes(source: &str) -> BTreeSet<&str> {
     let arguments = source.split(".route(").skip(1);
-    arguments.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next()).collect()
+    arguments
+        .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
+        .filter(|path| path.starts_with('/'))
+        .collect()
 }
 
 /// Returns the flags that clap derives from the fields of a `Parser`.

@@ -3,6 +3,7 @@
 //! The fixtures contain these samples, so a sample cannot change once it is recorded.
 
 use serde_json::json;
+use support::Server;
 
 use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
     fleet::MixedFleet,
     groups::call,
     observe::until,
-    process::Replica,
+    process::{Replica, Version},
     samples::{GRPC, lines, page, request, value},
 };
 
@@ -244,7 +245,7 @@ fn wide_writes() -> Vec<Sample> {
 fn from_files() -> Vec<Sample> {
     let file = |section| json!({ "ttl": "1day", "stale_while_revalidate": "1day", "invalidation": section });
     let everything = &Layer::FromFile(file(json!({ "everything": true })).to_string());
-    let rules = json!({ "expiring": true, "rules": "PUT /items/{id}=/lists,/lists/{id};/login=" });
+    let rules = json!({ "expiring": true, "rules": "PUT /items/{id}=/lists,/lists/7;/login=" });
     let rules = &Layer::FromFile(file(rules).to_string());
     let mut grpc = file(json!({ "expiring": true, "rules": ["/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total"] }));
     grpc["methods"] = json!("/shop.Prices/Get*, /shop.Cart/*");
@@ -343,11 +344,30 @@ pub async fn assert_provisional_opens(replica: &Replica) {
     }
 }
 
+/// Fails if the new default costs the pages of the release their hits, if a write misses them, or if the release then serves its own URI.
+#[tokio::test]
+async fn default_write_reaches_the_pages_that_the_release_has_stored() {
+    let server = Server::start_with(&[]);
+    let release = Replica::start(Version::Release, &server.url(), &[]).await;
+    let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
+    let layer = &Layer::DefaultReach;
+    let results = vec![(get(layer, "/items/7"), Removed), (get(layer, "/list"), Removed)];
+    let samples = [Sample { writes: vec![put(layer, "/items/7", 200)], results }];
+
+    apply(&samples, &release, &checkout).await;
+    get(layer, "/items/7").assert_shows(Removed, &release).await;
+    get(layer, "/list").assert_shows(Removed, &checkout).await;
+}
+
 impl MixedFleet<'_> {
     /// Fails if `a` purges other tags than the responses of `b` have.
     pub async fn rules_reach_the_other(&self) {
         self.assert_writes_reach_b(&rules()).await;
         self.assert_writes_reach_b(&from_files()).await;
+
+        let files = vec![(get(&Layer::Rules, "/files/x/y?raw"), Removed), (get(&Layer::Rules, "/files/x/z"), Kept)];
+        self.assert_writes_reach_b(&[Sample { writes: vec![put(&Layer::Rules, "/files/x%2Fy", 200)], results: files }])
+            .await;
 
         // A layer that does not have the rule yet depends on the tags in the record.
         let without_rules = get(&Layer::Plain, "/profiles/bob");

@@ -24,9 +24,12 @@ use crate::{
 impl Replica {
     pub fn service(&self, layer: Layer) -> Result<Router, BoxError> {
         let app = Router::new().fallback(handle).with_state(Arc::clone(&self.work));
-        let lists = || Invalidation::new().route("/items/{id}", ["/lists/{id}"]);
+        // The versions bind the `{id}` of `/items/{id}` to that of `/lists/{id}` differently. These rules have the same tags in both.
+        let list = |rules: Invalidation, id| rules.route(&format!("/items/{id}"), [&*format!("/lists/{id}")]);
+        let lists = || ["7", "removed", "accepted"].into_iter().fold(Invalidation::new(), list);
         Ok(match layer {
             Layer::Plain => app.layer(self.layer("plain")),
+            Layer::DefaultReach => app.layer(self.new_layer("default reach").ttl(DAY).limits(limits())),
             Layer::Uncached => app.layer(self.layer("uncached").ttl(Duration::ZERO)),
             Layer::Keyed => app.layer(
                 self.layer("keyed")
@@ -64,7 +67,7 @@ impl Replica {
             Layer::SharingStreams => app.layer(self.layer("streams").share_streams(true)),
             Layer::Limited(name) => app.layer(self.retain(self.layer("limited layer").max_executions(limit(name)))),
             Layer::FromFile(file) => {
-                let layer = self.new_layer("file").limits(limits());
+                let layer = own_uri(self.new_layer("file").limits(limits()));
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
             Layer::GrpcWith(file) => app.layer(self.grpc_layer().settings(&serde_json::from_str(&file)?)),
@@ -84,7 +87,7 @@ impl Replica {
                     .limits(limits()),
             ),
             Layer::Expiring => {
-                app.layer(self.layer("expiring").stale_while_revalidate(DAY).invalidation(lists().expiring()))
+                app.layer(own_uri(self.layer("expiring").stale_while_revalidate(DAY).invalidation(lists().expiring())))
             }
             Layer::Settling => {
                 let mark = async |mut request: Request| {
@@ -93,7 +96,7 @@ impl Replica {
                     mark_window(&mut page.body, written);
                     request
                 };
-                app.layer(map_request(mark)).layer(self.layer("settling").settle(SETTLE).invalidation(lists()))
+                app.layer(map_request(mark)).layer(own_uri(self.layer("settling").settle(SETTLE).invalidation(lists())))
             }
             Layer::Journal => app.layer(self.retain(self.layer("journal").mode(Mode::Shadow))),
             Layer::Guarded => self.guarded(self.layer("guarded")),
@@ -102,11 +105,11 @@ impl Replica {
             }
             Layer::Provisional => {
                 let layer = self.layer("provisional").stale_while_revalidate(DAY).settle(SETTLE);
-                app.layer(layer.invalidation(Invalidation::new().expiring()))
+                app.layer(own_uri(layer.invalidation(Invalidation::new().expiring())))
             }
             Layer::Audited => {
                 let layer = self.layer("audited").mode(Mode::Shadow).settle(Duration::from_secs(3));
-                let layer = layer.invalidation(Invalidation::new().route("/items/{id}", ["/items"]));
+                let layer = own_uri(layer.invalidation(Invalidation::new().route("/items/{id}", ["/items"])));
                 let routes = Router::new().route("/items/{id}", get(handle).put(handle));
                 routes.layer(self.retain(layer)).with_state(Arc::clone(&self.work))
             }
@@ -125,7 +128,7 @@ impl Replica {
     }
 
     pub fn layer(&self, name: &str) -> SingleflightLayer {
-        self.new_layer(name).ttl(DAY).limits(limits())
+        own_uri(self.new_layer(name).ttl(DAY).limits(limits()))
     }
 
     fn grpc_layer(&self) -> GrpcSingleflightLayer {
@@ -138,7 +141,8 @@ impl Replica {
             .everything()
             .route("/articles/{slug}/favorite", ["/articles", "/articles/{slug}"])
             .route("PUT /user", ["/profiles/{name}", "/feeds/{*rest}"])
-            .route("/uploads/{*path}", ["/files/{*path}"]);
+            .route("/files/{*path}", ["/files/{*path}"])
+            .route("/uploads/{*path}", ["/files/a/b", "/files/failed"]);
         self.layer("plain").invalidation(invalidation)
     }
 
@@ -193,6 +197,11 @@ impl Replica {
             Route::Fallback => app.layer(layer),
         }
     }
+}
+
+/// Chooses the reach that the release has by default, in a way that both versions know. The samples are recorded with it.
+fn own_uri(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.settings(&serde_json::from_str(r#"{ "invalidation": { "everything": false } }"#).expect("it is valid"))
 }
 
 fn limits() -> Limits {
