@@ -73,7 +73,7 @@ fn post(client: &ClientWithMiddleware, upstream: &Upstream) -> JoinSet<reqwest_m
     (0..CALLERS).map(|_| client.post(&upstream.url).body("a message").send()).collect()
 }
 
-/// Cancels the callers, and returns the number of calls once the writes that the layer keeps running have ended.
+/// Cancels the callers, and returns the number of calls once the layer has finished its own work.
 async fn calls_after_giving_up<T: 'static>(mut callers: JoinSet<T>, upstream: &Upstream, memory: &Memory) -> usize {
     callers.shutdown().await;
     upstream.release();
@@ -96,9 +96,9 @@ async fn retry_outside_ends_with_its_caller() {
     assert_eq!(upstream.calls(), CALLERS + 2);
 }
 
-/// Fails if the guide warns of reqwest's own retry policy without a reason.
+/// Fails if reqwest's own retry policy, which runs inside the layer, sends a cancelled write again.
 #[tokio::test]
-async fn retry_inside_outlives_its_caller() {
+async fn retry_inside_ends_with_its_caller() {
     let upstream = refusing(CALLERS).await;
     let memory = Memory::new();
     let policy = reqwest::retry::for_host("127.0.0.1").no_budget().classify_fn(|call| match call.status() {
@@ -109,7 +109,7 @@ async fn retry_inside_outlives_its_caller() {
 
     let callers = post(&client, &upstream);
     upstream.wait_for_calls(CALLERS).await;
-    assert_eq!(calls_after_giving_up(callers, &upstream, &memory).await, 2 * CALLERS);
+    assert_eq!(calls_after_giving_up(callers, &upstream, &memory).await, CALLERS);
 }
 
 /// Fails if a write that was cancelled in the queue of a limiter outside the layer is still sent.
