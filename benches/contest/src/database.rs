@@ -42,7 +42,7 @@ impl Databases {
         let primary = Postgres::start(100);
         let mut connection = primary.connect().await;
         for setting in SETTINGS {
-            raw_sql(AssertSqlSafe(format!("ALTER SYSTEM SET {setting}"))).execute(&mut connection).await.unwrap();
+            raw_sql(sqlx::AssertSqlSafe(format!("ALTER SYSTEM SET {setting}"))).execute(&mut connection).await.unwrap();
         }
         let tables = include_str!("../../../examples/blog/schema.sql");
         let indexes = if schema == Schema::Indexed { include_str!("indexes.sql") } else { "" };
