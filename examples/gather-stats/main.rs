@@ -39,11 +39,7 @@ async fn main() -> Result<(), BoxError> {
         }
         None => (Memory::new().into(), Store::Memory(Default::default())),
     };
-    let mutex = Mutex::new(lock, "stats:gather")
-        .ttl(Duration::from_millis(flags.lock_ttl_ms))
-        // Gathering may take longer than the lease.
-        .auto_renew(true)
-        .metadata(&flags.replica);
+    let mutex = Mutex::new(lock, "stats:gather").ttl(Duration::from_millis(flags.lock_ttl_ms)).metadata(&flags.replica);
     let service = Service {
         mutex,
         store,

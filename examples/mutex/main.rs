@@ -46,7 +46,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let mut workers = Vec::new();
     for name in ["ada", "bob", "cleo"] {
-        let mutex = Mutex::new(nodes(&flags, &memory).await?, "ledger").ttl(TTL).auto_renew(true).metadata(name);
+        let mutex = Mutex::new(nodes(&flags, &memory).await?, "ledger").ttl(TTL).metadata(name);
         workers.push(Worker { name, mutex, ledger: Arc::clone(&ledger), start });
     }
     let operator = Mutex::new(nodes(&flags, &memory).await?, "ledger");

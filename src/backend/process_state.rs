@@ -43,6 +43,8 @@ pub struct ProcessState {
     pub(crate) ledger: Arc<Ledger>,
     /// For how long the near caches of other replicas can miss a write. It is zero unless they promise to see each one that has returned.
     pub(crate) near_cache_lag: Duration,
+    /// The store's clock goes on while this machine is suspended.
+    pub(crate) has_remote_clock: bool,
     pub(crate) tag_case: Arc<TagCase>,
     pub(crate) codec_monitor: Arc<CodecMonitor>,
     #[cfg(feature = "redis")]
@@ -74,6 +76,7 @@ impl Default for ProcessState {
             before_drain: Arc::default(),
             ledger: Arc::default(),
             near_cache_lag: Duration::ZERO,
+            has_remote_clock: false,
             tag_case: Arc::default(),
             codec_monitor: Arc::default(),
             #[cfg(feature = "redis")]
@@ -93,8 +96,13 @@ impl ProcessState {
     /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`. Only tables that are generic over the type of
     /// a value, and the schedules for late commits, have entries of their own.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
+        self.get_or_else(S::default)
+    }
+
+    /// The same for a state without a default.
+    pub(crate) fn get_or_else<S: Any + Send + Sync>(&self, new: impl FnOnce() -> S) -> Arc<S> {
         let mut modules = lock(&self.modules);
-        let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::<S>::default());
+        let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::new(new()));
         Arc::clone(any).downcast().expect("the value of a type id has that type")
     }
 

@@ -15,7 +15,7 @@ const MAX_FAILURES: u32 = 8;
 /// The maximum random delay after the end of a lease, so that waiting contenders do not retry at the same time.
 const EXPIRY_JITTER: Duration = Duration::from_millis(50);
 
-/// The longest time between two requests of a waiter. No message tells it if a long lease is shortened, deleted or evicted.
+/// The longest time between two requests of a waiter. No message tells it if a long lease is shortened or deleted, or its queue is evicted.
 const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 /// Replaces [`MAX_SLEEP`] after a failed look, which may have cost the waiter its place in the queue, and so its wake-up. It doubles

@@ -46,7 +46,7 @@ pub(super) struct Config {
     pub(super) retry: Retry,
     pub(super) drift_factor: f64,
     pub(super) fail_fast: bool,
-    pub(super) auto_renew: Option<bool>,
+    pub(super) auto_renew: bool,
     pub(super) metadata: Option<Arc<str>>,
     /// The token of all guards. `None` creates a random one for each.
     pub(super) token: Option<Token>,
@@ -72,7 +72,7 @@ impl Config {
             retry: Retry::default(),
             drift_factor: 0.01,
             fail_fast: false,
-            auto_renew: None,
+            auto_renew: true,
             metadata: None,
             token: None,
             monitor: LockMonitor::default(),

@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{
+    clock::Clock,
     config::Config,
     error::LockError,
     local_queue::{PendingRelease, ProcessLocks, next_seq},
@@ -50,7 +51,8 @@ impl LockContext {
     ///
     /// Outside a tokio runtime.
     pub(super) fn new(config: Arc<Config>, token: Token) -> Self {
-        let process = config.nodes[0].0.process_state().get();
+        let state = config.nodes[0].0.process_state();
+        let process = state.get_or_else(|| ProcessLocks::new(Clock::new(state.has_remote_clock)));
         Self { config, process, token, released: Arc::default(), runtime: Handle::current() }
     }
 

@@ -13,8 +13,8 @@ use crate::{monitor::LockHold, protocol::lease::Fence};
 ///
 /// `Redis::drain` also waits for the releases of dropped guards.
 ///
-/// The lock is valid until [`valid_until`](Self::valid_until), unless it is extended. Work that may take longer must watch
-/// [`lost`](Self::lost), or send its [`fence`](Self::fence) with every write.
+/// The guard [renews](crate::Mutex::auto_renew) its lock for as long as it lives. It can still lose the lock, if Redis is unreachable or
+/// the process is paused. So long work must watch [`lost`](Self::lost), or send its [`fence`](Self::fence) with every write.
 #[must_use = "the lock is released when its guard is dropped"]
 pub struct MutexGuard {
     held: Arc<HeldLock>,
@@ -26,14 +26,8 @@ pub struct MutexGuard {
 impl MutexGuard {
     pub(super) fn new(held: Arc<HeldLock>) -> Self {
         let hold = held.context.config.monitor.hold();
-        Self { held, renewal: None, release_on_drop: true, hold }
-    }
-
-    /// Extends the lock in the background until the guard is dropped.
-    pub(super) fn renewed(held: Arc<HeldLock>) -> Self {
-        let mut guard = Self::new(held);
-        guard.renewal = Some(guard.held.context.spawn(Arc::clone(&guard.held).renew()));
-        guard
+        let renewal = held.context.config.auto_renew.then(|| held.context.spawn(Arc::clone(&held).renew()));
+        Self { held, renewal, release_on_drop: true, hold }
     }
 
     /// Releases the lock, and returns an error if it had already been lost.
@@ -106,6 +100,8 @@ impl MutexGuard {
     }
 
     /// Returns whether the lock is still guaranteed to be held, as far as this process knows. It sends no request.
+    ///
+    /// The lease ends as soon as the monotonic clock or the wall clock says so, because the former stops while a machine is suspended.
     #[doc(alias = "owned")]
     pub fn is_valid(&self) -> bool {
         self.held.is_valid()
@@ -167,7 +163,7 @@ impl MutexGuard {
         &self.held.context.token
     }
 
-    /// Consumes the guard without releasing the lock. Until the lease expires, another process can take over the lock with
+    /// Consumes the guard, and neither releases nor renews the lock. Until the lease expires, another process can take over the lock with
     /// [`Mutex::from_token`](crate::Mutex::from_token).
     pub fn into_token(mut self) -> Token {
         self.release_on_drop = false;

@@ -31,7 +31,7 @@ use crate::{
 /// The shortest delay between two renewals, unless the validity ends before.
 const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(20);
 
-/// The longest delay between two renewals, which is that of the default TTL. A full Redis evicts the keys that were unused for longest.
+/// The longest delay between two renewals, which is that of the default TTL. Only a renewal notices that a lock was deleted.
 const MAX_RENEWAL_DELAY: Duration = Duration::from_millis(3300);
 
 /// The most by which the request number of a hold grows with one extension.
@@ -249,20 +249,28 @@ impl HeldLock {
 
     /// Waits for the end of the validity.
     pub(super) async fn lost(&self) {
+        let process = &self.context.process;
         let mut validity = self.validity.subscribe();
         loop {
-            let until = validity.borrow_and_update().until();
-            if self.context.process.now() >= until {
+            let (now, until) = (process.now(), validity.borrow_and_update().until());
+            if now >= until {
                 return;
             }
+
+            // Timers stand still during a suspension, so each poll reads the clock too.
+            let has_ended = poll_fn(|_| if self.is_valid() { Poll::Pending } else { Poll::Ready(()) });
+            let check = until.min(now.after(process.clock.longest_sleep()));
             tokio::select! {
-                () = sleep_until(self.context.process.instant(until)) => {}
+                () = has_ended => {}
+                () = sleep_until(process.instant(check)) => {}
                 _ = validity.changed() => {}
             }
         }
     }
 
     pub(super) fn valid_until(&self) -> Instant {
+        // Reading the clock makes it notice a suspension.
+        self.context.process.now();
         self.context.process.instant(self.validity.borrow().until())
     }
 

@@ -16,7 +16,10 @@ use tokio::{
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::error::{LockError, NodeOutcome, QuorumError, Taken};
+use super::{
+    clock::Clock,
+    error::{LockError, NodeOutcome, QuorumError, Taken},
+};
 use crate::{
     backend::lock::LockKey,
     key::Key,
@@ -38,7 +41,7 @@ const MIN_CLEANUP_LEN: usize = 64;
 
 /// The clock and the queues of one process, kept in the [`ProcessState`](crate::backend::ProcessState) of the first node.
 pub(super) struct ProcessLocks {
-    origin: Instant,
+    pub(super) clock: Clock,
     queues: Mutex<HashMap<Key, Weak<LocalQueue>>>,
 }
 
@@ -105,21 +108,17 @@ impl FailedAttempt {
     }
 }
 
-impl Default for ProcessLocks {
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of all locks of the process")]
-    fn default() -> Self {
-        Self { origin: Instant::now(), queues: Mutex::default() }
-    }
-}
-
 impl ProcessLocks {
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of all locks of the process")]
+    pub(super) fn new(clock: Clock) -> Self {
+        Self { clock, queues: Mutex::default() }
+    }
+
     pub(super) fn now(&self) -> Moment {
-        Moment::ZERO.after(self.origin.elapsed())
+        Moment::ZERO.after(self.clock.elapsed())
     }
 
     pub(super) fn instant(&self, moment: Moment) -> Instant {
-        self.origin + Duration::from_micros(moment.as_micros())
+        self.clock.instant(Duration::from_micros(moment.as_micros()))
     }
 
     /// Returns the holder of the lock if it is in this process and its validity has not ended.

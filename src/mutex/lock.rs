@@ -28,7 +28,7 @@ use crate::monitor::LockMonitor;
 ///
 /// // In production: `Redis` handles of three independent servers.
 /// let nodes = [Memory::new(), Memory::new(), Memory::new()];
-/// let mutex = Mutex::new(nodes, "stock:7").ttl(Duration::from_secs(10)).auto_renew(true);
+/// let mutex = Mutex::new(nodes, "stock:7").ttl(Duration::from_secs(10));
 ///
 /// let guard = mutex.lock().await?;
 /// tokio::select! {
@@ -79,7 +79,7 @@ impl Mutex {
     ///
     /// If the future is dropped, the caller leaves the queue. A lock that it was granted is released in the background.
     pub async fn lock(&self) -> Result<MutexGuard, LockError> {
-        Ok(self.guard(self.acquire(self.config.wait_timeout).await?))
+        Ok(MutexGuard::new(self.acquire(self.config.wait_timeout).await?))
     }
 
     /// Waits at most `timeout` to acquire the lock. A zero timeout makes a single attempt, like [`try_lock`](Self::try_lock).
@@ -96,7 +96,7 @@ impl Mutex {
     ///
     /// The same as for [`lock`](Self::lock).
     pub async fn lock_timeout(&self, timeout: Duration) -> Result<MutexGuard, LockError> {
-        Ok(self.guard(self.acquire(Some(timeout)).await?))
+        Ok(MutexGuard::new(self.acquire(Some(timeout)).await?))
     }
 
     /// Acquires the lock if it is free, without waiting for another holder.
@@ -115,7 +115,7 @@ impl Mutex {
     ///
     /// If the future is dropped, a lock that it was granted is released in the background.
     pub async fn try_lock(&self) -> Result<MutexGuard, LockError> {
-        Ok(self.guard(Acquisition::try_now(Arc::clone(&self.config)).await?))
+        Ok(MutexGuard::new(Acquisition::try_now(Arc::clone(&self.config)).await?))
     }
 
     /// Waits for the lock, runs `work`, releases the lock, and returns the value of `work`.
@@ -137,7 +137,7 @@ impl Mutex {
     /// If the future is dropped, `work` is dropped, and the lock is released in the background.
     pub async fn with_lock<T>(&self, work: impl AsyncFnOnce() -> T) -> Result<T, LockError> {
         let held = self.acquire(self.config.wait_timeout).await?;
-        self.run_while_held(held, work).await
+        Self::run_while_held(held, work).await
     }
 
     /// Like [`with_lock`](Self::with_lock), but returns [`LockError::Taken`] instead of waiting for the lock.
@@ -155,7 +155,7 @@ impl Mutex {
     /// The same as for [`with_lock`](Self::with_lock).
     pub async fn try_with_lock<T>(&self, work: impl AsyncFnOnce() -> T) -> Result<T, LockError> {
         let held = Acquisition::try_now(Arc::clone(&self.config)).await?;
-        self.run_while_held(held, work).await
+        Self::run_while_held(held, work).await
     }
 
     /// Takes over a lock from another guard, usually in another process, and extends it.
@@ -176,7 +176,7 @@ impl Mutex {
     /// If the future is dropped, the lock may have been extended. The call can be retried.
     pub async fn from_token(&self, token: Token) -> Result<MutexGuard, LockError> {
         let held = HeldLock::take_over(LockContext::new(Arc::clone(&self.config), token)).await?;
-        Ok(self.guard(held))
+        Ok(MutexGuard::new(held))
     }
 
     /// Returns details of the current holder, or `None` if the lock is free.
@@ -233,9 +233,8 @@ impl Mutex {
     }
 
     /// Runs `work` until it ends or the lock is lost, and releases the lock.
-    async fn run_while_held<T>(&self, held: Arc<HeldLock>, work: impl AsyncFnOnce() -> T) -> Result<T, LockError> {
-        let guard =
-            if self.config.auto_renew == Some(false) { MutexGuard::new(held) } else { MutexGuard::renewed(held) };
+    async fn run_while_held<T>(held: Arc<HeldLock>, work: impl AsyncFnOnce() -> T) -> Result<T, LockError> {
+        let guard = MutexGuard::new(held);
         let value = {
             let mut work = pin!(work());
             // The clock is read before each poll: a process that was paused may continue before its timers expire.
@@ -256,10 +255,6 @@ impl Mutex {
         }
         let _ = guard.unlock().await;
         Ok(value)
-    }
-
-    fn guard(&self, held: Arc<HeldLock>) -> MutexGuard {
-        if self.config.auto_renew == Some(true) { MutexGuard::renewed(held) } else { MutexGuard::new(held) }
     }
 }
 
@@ -342,11 +337,10 @@ impl Mutex {
         self.set(|config| config.fail_fast = fail_fast)
     }
 
-    /// Sets whether a held lock is renewed in the background until its guard is dropped. Default: `true` in
-    /// [`with_lock`](Self::with_lock), `false` for guards.
+    /// Sets whether a held lock is renewed in the background until its guard is dropped. Default: `true`.
     ///
-    /// A renewal follows after a third of the validity time, and after at most 3.3 s, so that a full Redis does not evict a long lease
-    /// as unused.
+    /// A renewal follows after a third of the validity time, and after at most 3.3 s. A lock that is released before then needs none.
+    /// With `false`, the lock expires after its [TTL](Self::ttl) unless the guard [extends](MutexGuard::extend) it.
     ///
     /// A holder that hangs keeps a renewed lock for as long as its runtime keeps running.
     ///
@@ -355,7 +349,7 @@ impl Mutex {
     /// check [`is_valid`](MutexGuard::is_valid) between steps.
     #[must_use]
     pub fn auto_renew(self, renew: bool) -> Self {
-        self.set(|config| config.auto_renew = Some(renew))
+        self.set(|config| config.auto_renew = renew)
     }
 
     /// Sets a description of the holder, which other callers receive in [`LockError::Taken`](crate::LockError::Taken) and

@@ -34,6 +34,8 @@
 
 mod acquisition;
 mod attempts;
+#[expect(clippy::disallowed_methods, reason = "this is the clock of all locks of the process")]
+mod clock;
 mod config;
 mod context;
 mod error;

@@ -47,7 +47,7 @@ fn now() -> u64 {
 pub async fn contend_if_asked() {
     let Ok(url) = env::var(CONTENDER) else { return };
     let redis = Redis::connect_lazy(&url, "chaos").expect("the address is valid");
-    let mutex = Mutex::new(redis, "contended").ttl(TTL);
+    let mutex = Mutex::new(redis, "contended").ttl(TTL).auto_renew(false);
     let mut random = StdRng::seed_from_u64(process::id().into());
     loop {
         let Ok(guard) = mutex.lock_timeout(Duration::from_secs(5)).await else { continue };

@@ -72,7 +72,7 @@ async fn lock_script_uses_only_declared_keys() {
     let server = Server::start();
     let redis = patient("declared").connect(&server.url()).await.unwrap().into();
     let counts = declared(&server, async || every_operation(&redis, &LockName::new("a"), async |_| {}).await).await;
-    assert_eq!(counts, BTreeSet::from([(true, 2)]));
+    assert_eq!(counts, BTreeSet::from([(true, 3), (true, 4)]));
 }
 
 /// Fails if a lost subscription is not reported to waiting callers, or if a repeated request keeps the old inbox.
@@ -194,10 +194,10 @@ async fn undo_never_overtakes_acquisition() {
     assert!(!redis.raise(&lock, "a", Fence(1)).await.unwrap());
     assert_eq!(redis.extend(&lock, "a", Some(1), LONG).await.unwrap(), Extended::Gone);
     assert_eq!(redis.inspect(&lock).await.unwrap(), None);
-    // Four scripts, three of which the server did not know, and one read.
+    // Five scripts, three of which the server did not know.
     let waits = |on: &Traffic| on.commands.iter().any(|name| name == "WAIT");
     let waited: Vec<_> = proxy.traffic().into_iter().filter(waits).collect();
     let [on] = &waited[..] else { panic!("one connection uses WAIT: {waited:?}") };
     let count = |wanted: &str| on.commands.iter().filter(|name| *name == wanted).count();
-    assert_eq!(["EVALSHA", "EVAL", "GET"].map(count), [4, 3, 1], "{on:?}");
+    assert_eq!(["EVALSHA", "EVAL"].map(count), [5, 3], "{on:?}");
 }

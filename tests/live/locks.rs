@@ -23,15 +23,15 @@ use crate::{
         calls::{LONG, PATIENCE},
         fleet::until,
         forge,
-        locks::{acquire, ask, back, floor_of, grant, lock_keys, waiting},
+        locks::{acquire, ask, back, floor_lifetime, floor_of, grant, lock_keys, waiting},
         patient,
         server::INBOXES,
     },
 };
 
-/// Deletes the floor if it would expire within [`LINGERED`].
-const STATE_RETENTION: &str = "
-    if redis.call('PTTL', KEYS[1]) <= tonumber(ARGV[1]) then
+/// Evicts a lock unless it has a queue, which would be lost.
+const EVICT: &str = "
+    if redis.call('GETRANGE', KEYS[1], 21, 24) == string.rep(string.char(0), 4) then
         redis.call('DEL', KEYS[1])
     end
 ";
@@ -41,7 +41,8 @@ async fn replica(server: &Server, application: &str) -> LockReplica {
 }
 
 /// Fails if the scripts differ from the model. For example, a late request has an effect, an unreachable caller is
-/// granted the lock, a grant has other values than its request, or an undo removes a wrong floor.
+/// granted the lock, a grant has other values than its request, or an undo removes a wrong floor. In every
+/// other history, the lock is evicted before each step.
 #[test]
 fn lock_scripts_match_model() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -65,6 +66,7 @@ fn lock_scripts_match_model() {
         };
         let help = async |event| {
             match event {
+                Event::Next if runs.get() % 2 == 0 => drop(ask(&["EVAL", EVICT, "1", &key]).await),
                 // An exchange takes longer than a microsecond.
                 Event::Next => {}
                 Event::Short => until(redis::Value::Int(-2), async || ask(&["PTTL", &key]).await).await,
@@ -76,7 +78,9 @@ fn lock_scripts_match_model() {
                     until(REPLICAS, listening).await;
                 }
                 Event::Lingered => {
-                    drop(ask(&["EVAL", STATE_RETENTION, "1", &floor, &LINGERED.as_millis().to_string()]).await);
+                    if i128::from(floor_lifetime(&server, &key).await) <= LINGERED.as_millis().cast_signed() {
+                        ask(&["DEL", &floor]).await;
+                    }
                 }
                 Event::End => {
                     let behind = [&END.seq.to_be_bytes()[..], format!("{:016x}", END.ticket).as_bytes()].concat();
@@ -137,7 +141,7 @@ async fn lease_is_lifetime_of_key() {
         let ttl = Duration::from_nanos(nanos);
         let start = Instant::now();
         let assert_lasts = async |key: &str, whole: i64| {
-            let left = at.pttl(key).await;
+            let left = if key == floor { floor_lifetime(&at.server, &name).await } else { at.pttl(key).await };
             // Some time has passed since the lease was granted, and Redis rounds it.
             let passed = i64::try_from(start.elapsed().as_millis()).unwrap() + 10;
             assert!((whole - passed..=whole).contains(&left), "{key}: {left} of {whole} ms, after {passed} ms");
@@ -165,7 +169,7 @@ async fn lease_is_lifetime_of_key() {
     assert!(left > LONG);
 }
 
-/// Fails if Redis has other keys than the lock and its floor, or if they remain after a release or an undo that should
+/// Fails if Redis has other keys than the lock, its copy, its floor and the index, or if they remain after a release or an undo that should
 /// remove them.
 #[tokio::test]
 async fn release_and_undo_leave_at_most_floor() {
@@ -174,11 +178,12 @@ async fn release_and_undo_leave_at_most_floor() {
     let [name, floor] = lock_keys("locks", "left");
     let many = Acquire { single_node: false, ..ask("a", LONG) };
     grant(&at.redis, &lock, many).await;
-    assert_eq!(at.names().await, [name.as_str()]);
+    let (copy, index) = (format!("{name}:c"), "sf2:locks:{locks}:x");
+    assert_eq!(at.names().await, [&*name, &copy, index]);
     assert!(at.redis.release(&lock, back("a")).await.unwrap());
     assert_eq!(at.names().await, [""; 0]);
     let first = grant(&at.redis, &lock, ask("a", LONG)).await;
-    assert_eq!(at.names().await, [&*name, &*floor]);
+    assert_eq!(at.names().await, [&*name, &copy, &floor, index]);
     let undo = Release { undo: true, ..back("a") };
     assert!(at.redis.release(&lock, undo).await.unwrap());
     assert_eq!(at.names().await, [""; 0]);
@@ -261,7 +266,10 @@ async fn lock_name_can_be_any_text() {
         let sent_grant = timeout(PATIENCE, grants.next()).await.unwrap();
         assert_eq!(sent_grant, Some(Grant { ticket: 1, seq: 1, fence: fences[number].next() }), "{name:?}");
     }
-    let expected: BTreeSet<_> = names.iter().flat_map(|name| lock_keys("locks", name)).collect();
+    let mut expected = BTreeSet::from(["sf2:locks:{locks}:x".to_owned()]);
+    for [lock, floor] in names.iter().map(|name| lock_keys("locks", name)) {
+        expected.extend([format!("{lock}:c"), lock, floor]);
+    }
     assert_eq!(at.names().await.into_iter().collect::<BTreeSet<_>>(), expected);
 }
 

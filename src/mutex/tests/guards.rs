@@ -172,7 +172,7 @@ async fn extension_has_millisecond_precision() {
 
 #[tokio::test(start_paused = true)]
 async fn extension_counts_from_request() {
-    let mutex = Mutex::new(Memory::new(), "job");
+    let mutex = Mutex::new(Memory::new(), "job").auto_renew(false);
     let guard = mutex.lock().await.unwrap();
     let start = Instant::now();
     assert_eq!(guard.valid_until() - start, SURE);

@@ -9,7 +9,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Fails if a long lease is unused for so long that a full Redis could evict it.
+/// Fails if a long lease is renewed so rarely that its holder would not notice a deletion.
 #[tokio::test(start_paused = true)]
 async fn long_lease_is_renewed_as_often_as_the_default() {
     for (ttl, extended) in [(HOUR, None), (TTL, Some(HOUR))] {
@@ -62,7 +62,7 @@ async fn waiter_notices_that_a_long_lease_has_ended_early() {
             // The node passes the lock on, and that lease ends unused.
             drop(guard);
         } else {
-            forget(Mutex::new(node.replica(), "job").from_token(guard.into_token()).await.unwrap());
+            forget(Mutex::new(node.replica(), "job").auto_renew(false).from_token(guard.into_token()).await.unwrap());
         }
         let took = waiter.await.unwrap().1 - ended;
         assert!(took <= TTL + 52 * MS, "{took:?}");

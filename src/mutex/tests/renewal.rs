@@ -135,7 +135,7 @@ async fn late_extension_does_not_shorten_lease() {
 #[tokio::test(start_paused = true)]
 async fn late_confirmation_does_not_revive_lock() {
     let node = Faulty::new();
-    let mutex = with_node_timeout(Mutex::new(node.clone(), "job"), TTL);
+    let mutex = with_node_timeout(Mutex::new(node.clone(), "job").auto_renew(false), TTL);
     let guard = mutex.lock().await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
     // The node extends the lease in time, but its answer arrives after the validity has ended.

@@ -36,7 +36,7 @@ async fn release_passes_lock_without_polling() {
 async fn lock_of_dead_holder_is_free_after_its_lease() {
     let node = Faulty::new();
     let (here, there) = (Mutex::new(node.clone(), "job"), Mutex::new(node.replica(), "job"));
-    forget(here.lock().await.unwrap());
+    forget(here.auto_renew(false).lock().await.unwrap());
     tokio::time::sleep(TTL / 4).await;
     let (guard, took) = timed(there.lock()).await;
     assert!(guard.is_ok() && took >= TTL * 3 / 4 && took <= TTL * 3 / 4 + 52 * MS, "{took:?}");
@@ -110,7 +110,7 @@ async fn callers_of_one_process_ask_one_after_another() {
 /// Fails if the process of a leaked guard waits longer than its lease.
 #[tokio::test(start_paused = true)]
 async fn leaked_guard_blocks_process_only_for_its_lease() {
-    let mutex = Mutex::new(Memory::new(), "job");
+    let mutex = Mutex::new(Memory::new(), "job").auto_renew(false);
     forget(mutex.lock().await.unwrap());
     let (guard, took) = timed(mutex.lock()).await;
     assert!(guard.is_ok() && took >= TTL && took <= TTL + 52 * MS, "{took:?}");

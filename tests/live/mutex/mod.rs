@@ -31,7 +31,7 @@ async fn process(servers: &[Server]) -> Mutex {
     for server in servers {
         nodes.push(patient(APP).command_timeout(LONG).connect(&server.url()).await.unwrap());
     }
-    Mutex::new(nodes, NAME).ttl(LONG)
+    Mutex::new(nodes, NAME).ttl(LONG).auto_renew(false)
 }
 
 /// Returns the token that holds the lock on a server.

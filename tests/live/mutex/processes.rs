@@ -83,6 +83,7 @@ async fn lock_of_killed_process_is_free_after_its_lease() {
     // A lease that is short from the start could end too early on a busy machine.
     let lock = &lock_keys(APP, NAME)[0];
     assert!(server.run::<i64>(&["PTTL", lock]).await > 0);
+    let () = server.run(&["UNLINK", &format!("{lock}:c")]).await;
     let () = server.run(&["PEXPIRE", lock, "500"]).await;
     Contender::start(&server).holds().await;
     assert_ne!(holder(&server, NAME).await, token);

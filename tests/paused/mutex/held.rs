@@ -11,7 +11,7 @@ use super::*;
 async fn expired_guard_cannot_release_next_holder() {
     let servers = servers::<3>();
     let mutex = process(&servers).await;
-    let (short, long) = (mutex.clone().ttl(300 * MS), mutex.clone());
+    let (short, long) = (mutex.clone().ttl(300 * MS).auto_renew(false), mutex.clone());
     let first = short.lock().await.unwrap();
     let waiting = tokio::spawn(async move { long.lock().await });
     let second = timeout(300 * MS + JITTER + MOMENT, waiting).await.expect("the first lease ends").unwrap().unwrap();

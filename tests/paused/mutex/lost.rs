@@ -41,7 +41,8 @@ async fn renewal_detects_deleted_lock() {
         let thief = process(std::slice::from_ref(&server)).await;
         let mut stolen = None;
         let steal = async || {
-            let _: usize = server.run(&["UNLINK", &lock_keys(APP, NAME)[0]]).await;
+            let lock = &lock_keys(APP, NAME)[0];
+            let _: usize = server.run(&["UNLINK", lock, &format!("{lock}:c")]).await;
             stolen = Some(thief.try_lock().await.unwrap());
         };
         let guard = robbed(&server, steal).await;
@@ -64,7 +65,7 @@ async fn lease_has_millisecond_precision() {
     warm(&servers).await;
     for (micros, millis) in [(60_000, 60), (250_500, 251), (500_000, 500), (1_000_001, 1_001), (1_500_000, 1_500)] {
         let (asked, lease) = (Instant::now(), Duration::from_micros(micros));
-        let guard = mutex.clone().ttl(lease).try_lock().await.unwrap();
+        let guard = mutex.clone().ttl(lease).auto_renew(false).try_lock().await.unwrap();
         let left: u32 = servers[0].run(&["PTTL", &lock_keys(APP, NAME)[0]]).await;
         assert_eq!(left * MS + asked.elapsed(), millis * MS);
         let next = timeout(lease + JITTER + MOMENT, other.lock()).await.expect("the lease has ended").unwrap();
@@ -79,7 +80,7 @@ async fn lease_has_millisecond_precision() {
 #[tokio::test(start_paused = true)]
 async fn extension_can_be_half_a_second() {
     let servers = servers::<1>();
-    let (mutex, other) = (process(&servers).await, process(&servers).await);
+    let (mutex, other) = (process(&servers).await.auto_renew(false), process(&servers).await);
     warm(&servers).await;
     let lock = &lock_keys(APP, NAME)[0];
     for lease in [LEASE, 50 * MS] {

@@ -14,7 +14,7 @@ const MAX_STEP: Duration = Duration::from_secs(10);
 
 /// Every replica runs this, and awaits it before `main` returns.
 pub(crate) async fn run_consumer(redis: Redis, pool: PgPool, shutdown: impl Future<Output = ()>) {
-    let mutex = Mutex::new(redis.clone(), "consumer").auto_renew(true);
+    let mutex = Mutex::new(redis.clone(), "consumer");
     let campaign = async {
         loop {
             let Err(error) = lead(&mutex, &pool).await;

@@ -1,0 +1,91 @@
+//! The clock by which a holder judges its lease.
+//!
+//! The monotonic clock stops while a machine is suspended, and the wall clock can be set back. This one never runs slower than either.
+
+use std::{
+    sync::Mutex,
+    time::{Duration, SystemTime},
+};
+
+use tokio::time::Instant;
+
+use crate::sync::lock;
+
+/// A smaller jump is taken for noise, or it would add up. Each lease reserves twice as much for drift.
+const NOISE: Duration = Duration::from_millis(1);
+
+/// The time after which a task that only waits for the end of a lease notices a suspension.
+const CHECK: Duration = Duration::from_secs(1);
+
+pub(super) struct Clock {
+    origin: Instant,
+    /// `None` if the leases are measured on this machine's monotonic clock too.
+    wall: Option<Mutex<WallClock>>,
+}
+
+struct WallClock {
+    /// The origin according to the wall clock, as of its last jump.
+    origin: SystemTime,
+    /// The sum of its jumps forward.
+    skipped: Duration,
+}
+
+impl Clock {
+    pub(super) fn new(follows_wall_clock: bool) -> Self {
+        let origin = Instant::now();
+        let wall = WallClock { origin: SystemTime::now(), skipped: Duration::ZERO };
+        Self { origin, wall: follows_wall_clock.then(|| Mutex::new(wall)) }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        let Some(wall) = &self.wall else { return self.origin.elapsed() };
+        let mut wall = lock(wall);
+        let (before, time, after) = (self.origin.elapsed(), SystemTime::now(), self.origin.elapsed());
+        wall.compare(time, before, after);
+        after + wall.skipped
+    }
+
+    /// Returns the instant at which this much time has elapsed, unless the machine is suspended before.
+    pub(super) fn instant(&self, elapsed: Duration) -> Instant {
+        self.origin + elapsed.saturating_sub(self.wall.as_ref().map_or(Duration::ZERO, |wall| lock(wall).skipped))
+    }
+
+    /// Returns how long a timer may be trusted.
+    pub(super) fn longest_sleep(&self) -> Duration {
+        if self.wall.is_some() { CHECK } else { Duration::MAX }
+    }
+}
+
+impl WallClock {
+    /// Notes a `time` that was read between two readings of the monotonic clock, so that a thread that pauses there sees no jump.
+    fn compare(&mut self, time: SystemTime, before: Duration, after: Duration) {
+        if let Ok(jump) = time.duration_since(self.origin + after)
+            && jump > NOISE
+        {
+            self.origin += jump;
+            self.skipped += jump;
+        } else if let Ok(jump) = (self.origin + before).duration_since(time)
+            && jump > NOISE
+        {
+            self.origin -= jump;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a wall clock that is set back hides the next suspension, or if a thread that pauses counts as one.
+    #[test]
+    fn only_jumps_forward_add_time() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        let mut wall = WallClock { origin: at(1000), skipped: Duration::ZERO };
+        for (time, before, after, skipped) in
+            [(1005, 5, 5, 0), (1008, 6, 9, 0), (1040, 10, 10, 30), (900, 11, 11, 30), (921, 12, 12, 50)]
+        {
+            wall.compare(at(time), Duration::from_secs(before), Duration::from_secs(after));
+            assert_eq!(wall.skipped, Duration::from_secs(skipped), "at {time}");
+        }
+    }
+}
