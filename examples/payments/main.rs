@@ -3,12 +3,11 @@
 #[path = "../shutdown.rs"]
 mod shutdown;
 
-use std::{convert::Infallible, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     BoxError, Extension, Router,
     body::Body,
-    error_handling::HandleErrorLayer,
     extract::{Path, State},
     http::{Response, StatusCode},
     response::IntoResponse,
@@ -17,7 +16,6 @@ use axum::{
 use clap::Parser;
 use sqlx::{PgPool, Postgres, Transaction, postgres::PgConnectOptions};
 use tokio::{net::TcpListener, time::timeout};
-use tower::util::MapResultLayer;
 use tower_singleflight::{
     IdempotencyLayer,
     backend::Redis,
@@ -54,7 +52,7 @@ enum Failure {
     BadAmount,
     /// The commit was never sent, so a retry can safely run again.
     BeforeCommit,
-    /// The commit may have succeeded, and only its reply be lost.
+    /// The commit may have succeeded, and only its reply be lost. The outcome stays unknown until `reconcile` settles it.
     InCommit,
 }
 
@@ -81,13 +79,9 @@ async fn main() -> Result<(), BoxError> {
     let idempotency = IdempotencyLayer::new(redis.clone(), "payments", |head| head.headers.get("x-account").cloned())
         .require_key(true)
         .exempt(|head| matches!(head.extensions.get(), Some(Failure::BadAmount | Failure::BeforeCommit)));
-    let answer_unconfirmed = HandleErrorLayer::new(async |_: BoxError| Failure::InCommit);
     let app = Router::new()
         .route("/reconcile/{account}/{key}", post(reconcile).layer(Extension(idempotency.handle())))
-        .route(
-            "/payments",
-            post(pay).layer((answer_unconfirmed, idempotency, MapResultLayer::new(fail_if_unconfirmed))),
-        )
+        .route("/payments", post(pay).layer(idempotency))
         .with_state(ledger);
 
     let stop = shutdown::signal();
@@ -97,15 +91,6 @@ async fn main() -> Result<(), BoxError> {
     // Handlers whose clients have left may still run.
     redis.drain(Duration::from_secs(10)).await;
     Ok(())
-}
-
-/// The layer would replay a 502 for 24 hours. After an `Err`, the outcome is unknown instead, so `reconcile` can settle it.
-fn fail_if_unconfirmed(result: Result<Response<Body>, Infallible>) -> Result<Response<Body>, BoxError> {
-    let response = result?;
-    match response.extensions().get() {
-        Some(Failure::InCommit) => Err("the commit was not confirmed".into()),
-        _ => Ok(response),
-    }
 }
 
 async fn pay(

@@ -68,8 +68,8 @@ pub struct Flags {
     /// clients must not be able to forge it. Needs `--features idempotency`.
     #[arg(long, value_name = "HEADER")]
     pub idempotency_scope: Option<HeaderName>,
-    /// Statuses with which the upstream turns a write away without any effect, such as `401,429`. They free its `Idempotency-Key`.
-    #[arg(long, value_name = "STATUS,..", value_delimiter = ',', value_parser = error_status)]
+    /// Statuses with which the upstream turns a write away without any effect. They free its `Idempotency-Key`.
+    #[arg(long, value_name = "STATUS,..", value_delimiter = ',', value_parser = error_status, default_value = "401,429")]
     pub idempotency_exempt: Vec<StatusCode>,
     #[cfg(feature = "idempotency")]
     #[command(subcommand)]

@@ -1,8 +1,8 @@
 //! `--idempotency-scope`: a retried write reaches the upstream once.
 
-use std::sync::{Arc, Once};
+use std::{any::type_name, sync::Arc};
 
-use http::{HeaderName, Request, Response, header::CONTENT_LENGTH, response};
+use http::{HeaderName, Request, Response, header::CONTENT_LENGTH};
 use hyper::body::Body;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_singleflight::{
@@ -11,6 +11,7 @@ use tower_singleflight::{
 
 use crate::{
     body::{Forwarded, Requested, forward},
+    dedicated::Dedicated,
     failure::Failure,
     flags::Flags,
     hop::NAME,
@@ -25,7 +26,6 @@ struct NotSent;
 pub struct Keys {
     layer: IdempotencyLayer,
     scope: HeaderName,
-    advised: Once,
 }
 
 impl Keys {
@@ -38,8 +38,9 @@ impl Keys {
             let mut lines = head.headers.get_all(&header).iter();
             lines.next().filter(|_| lines.next().is_none()).cloned()
         })
+        .ignore_extensions([type_name::<Dedicated>()])
         .exempt(move |head| head.extensions.get::<NotSent>().is_some() || exempt.contains(&head.status));
-        Some(Self { layer, scope, advised: Once::new() })
+        Some(Self { layer, scope })
     }
 
     /// Logs the command that settles a key. A scope that looks like a credential stays out of the log.
@@ -54,20 +55,6 @@ impl Keys {
              `reverse-proxy --redis URL release SCOPE KEY`, or `resolve SCOPE KEY STATUS BODY`",
             key.key()
         );
-    }
-
-    fn log_response(&self, head: &response::Parts) {
-        if let Some(key) = head.extensions.get() {
-            self.log_unknown(key);
-        }
-        if matches!(head.status.as_u16(), 401 | 429) && head.headers.contains_key("idempotent-replayed") {
-            self.advised.call_once(|| {
-                eprintln!(
-                    "a {} is replayed: if such writes have no effect, add `--idempotency-exempt 401,429`",
-                    head.status
-                );
-            });
-        }
     }
 }
 
@@ -104,7 +91,7 @@ pub async fn send(
     });
 
     let (mut head, body) = keys.layer.layer(upstream).oneshot(request).await?.into_parts();
-    keys.log_response(&head);
+    head.extensions.get().inspect(|key| keys.log_unknown(key));
     // A forwarded body does not tell its length.
     if let Some(length) = body.size_hint().exact().filter(|length| *length > 0) {
         head.headers.entry(CONTENT_LENGTH).or_insert(length.into());

@@ -56,12 +56,10 @@ impl KnownExtensions {
 
     /// Returns the names of the unknown types.
     pub(crate) fn unknown(&self, extensions: &Extensions) -> Vec<String> {
-        let mut unknown = if *ARE_NAMES_READABLE { names(extensions) } else { Vec::new() };
-        unknown.retain(|name| !self.contains(name));
-        unknown
+        other_than(extensions, |name| self.contains(name))
     }
 
-    fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         is_known(name) || self.declared.iter().any(|declared| **declared == *name)
     }
 }
@@ -70,7 +68,23 @@ impl KnownExtensions {
 ///
 /// Declarations do not count, because an application declares the type of its transaction to regain the hits of its reads.
 pub(crate) fn may_hold_transaction(extensions: &Extensions) -> bool {
-    has_other_than(extensions, |name| is_known(name) || CONNECTION.iter().any(|start| name.starts_with(start)))
+    has_other_than(extensions, holds_no_transaction)
+}
+
+/// Returns the names of the types because of which it may have.
+#[cfg(feature = "idempotency")]
+pub(crate) fn possible_transactions(extensions: &Extensions) -> Vec<String> {
+    other_than(extensions, holds_no_transaction)
+}
+
+fn holds_no_transaction(name: &str) -> bool {
+    is_known(name) || CONNECTION.iter().any(|start| name.starts_with(start))
+}
+
+fn other_than(extensions: &Extensions, is_known: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut unknown = if *ARE_NAMES_READABLE { names(extensions) } else { Vec::new() };
+    unknown.retain(|name| !is_known(name));
+    unknown
 }
 
 #[inline]

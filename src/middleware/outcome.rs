@@ -196,7 +196,7 @@ impl From<Uncoordinated> for BypassReason {
             Uncoordinated::WaitTimeout => Self::WaitTimeout,
             Uncoordinated::Nested => Self::Nested,
             Uncoordinated::Uncacheable | Uncoordinated::Undecodable => Self::Uncacheable,
-            Uncoordinated::Unavailable => Self::BackendUnavailable,
+            Uncoordinated::Unavailable | Uncoordinated::Evictable => Self::BackendUnavailable,
             Uncoordinated::Poisoned => Self::RepeatedFailures,
             Uncoordinated::Superseded => Self::LeaseLost,
             Uncoordinated::Overloaded => Self::Overloaded,

@@ -254,7 +254,13 @@ impl Monitor {
         log_due!(WARN EACH_INCIDENT, self.0.warnings, "idempotency", message; "layer {self:?}: {message}");
     }
 
-    /// The same with the error that has caused it.
+    /// Writes a warning once.
+    #[cfg(feature = "idempotency")]
+    pub(crate) fn warn_once(&self, message: &str) {
+        log_due!(WARN ONCE, self.0.warnings, "idempotency once", message; "layer {self:?}: {message}");
+    }
+
+    /// Writes a warning with the error that has caused it, once a minute while that lasts.
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, message: &'static str, error: &dyn fmt::Display) {
         log_due!(WARN EACH_INCIDENT, self.0.warnings, message; "layer {self:?}: {message}: {error}");

@@ -65,6 +65,8 @@ impl Monitor {
     #[cfg(feature = "idempotency")]
     pub(crate) fn warn(&self, _: &str) {}
     #[cfg(feature = "idempotency")]
+    pub(crate) fn warn_once(&self, _: &str) {}
+    #[cfg(feature = "idempotency")]
     pub(crate) fn warn_of(&self, _: &'static str, _: &dyn std::fmt::Display) {}
     pub(crate) fn overdue(&self, _: Duration) {}
     pub(crate) fn job_abandoned(&self, _: Duration) {}

@@ -3,15 +3,16 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{request, response};
+use http::{StatusCode, request, response};
 use tower_layer::Layer;
 
 use super::{
     handle::IdempotencyHandle,
     lease::Keys,
     service::{Config, Idempotency},
+    transaction::Harmless,
 };
-use crate::{backend::Backend, engine::MIN_LEASE_TTL};
+use crate::{backend::Backend, engine::MIN_LEASE_TTL, middleware::Strings};
 
 /// Runs the handler once for each `Idempotency-Key`, and replays its response to retries on any replica.
 ///
@@ -49,8 +50,7 @@ use crate::{backend::Backend, engine::MIN_LEASE_TTL};
 ///
 /// Invalidations, purges, modes and local caches never affect idempotency keys. A full Redis refuses new keys, but
 /// still stores the responses of running requests. `Memory` applies its limits separately to idempotency keys, and
-/// refuses new keys instead of evicting any. If the ACL user may run `INFO`, the log warns of a Redis that can evict
-/// keys.
+/// refuses new keys instead of evicting any.
 ///
 /// If Redis fails while the handler runs, the client still receives the response, after up to
 /// [`lease_ttl`](Self::lease_ttl). The replica keeps trying to store the response for an hour. Until it succeeds,
@@ -64,6 +64,7 @@ impl IdempotencyLayer {
     ///
     /// `scope` returns the authenticated user or tenant of a request. Equal keys of different scopes are unrelated, so nobody can replay
     /// the response of another by guessing a key. A request with a key and without a scope, or with an empty one, receives 400.
+    /// The layer may call `scope` again without the extensions, to learn whether it reads one, and catches a panic then.
     ///
     /// # Panics
     ///
@@ -76,7 +77,8 @@ impl IdempotencyLayer {
         Self(Config {
             keys: Keys::new(&backend.into_any_backend(), name),
             scope: Arc::new(move |head| scope(head).map(|scope| Bytes::copy_from_slice(scope.as_ref()))),
-            is_exempt: Arc::new(|_| false),
+            is_exempt: Arc::new(|head| matches!(head.status, StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS)),
+            harmless: Harmless::default(),
             requires_key: false,
             reruns: false,
             wait_timeout: Duration::from_secs(10),
@@ -144,9 +146,26 @@ impl IdempotencyLayer {
     }
 
     /// Names the responses after which the handler has certainly had **no effect**, such as a failed validation. They are not stored, and
-    /// the key can be used again, also for a corrected request. Default: none, so that errors are replayed too.
+    /// the key can be used again, also for a corrected request. Default: 401 and 429, which the closure replaces.
+    ///
+    /// Any other 5xx or 408 may have had an effect, so its outcome is [unknown](crate::docs::idempotency#unknown-outcomes). All other
+    /// responses are stored.
     pub fn exempt(mut self, is_exempt: impl Fn(&response::Parts) -> bool + Send + Sync + 'static) -> Self {
         self.0.is_exempt = Arc::new(is_exempt);
+        self
+    }
+
+    /// Declares types of extensions that hold **no transaction**, such as a session or a pool. Repeated calls add further types.
+    ///
+    /// Any other unknown type may belong to [outer middleware that commits later](crate::docs::idempotency#middleware-outside), so a
+    /// success is stored only when the server takes its body. Write each name as the log prints it, or use
+    /// [`type_name`](std::any::type_name). The declarations of a `SingleflightLayer` mean something else, and do not count here.
+    ///
+    /// # Panics
+    ///
+    /// If a name lacks its path, as `"Config"` does.
+    pub fn ignore_extensions(mut self, names: impl Strings) -> Self {
+        names.into_iter().for_each(|name| self.0.harmless.declared.declare(name.as_ref()));
         self
     }
 

@@ -17,6 +17,7 @@ use crate::{
         attempts::{Attempt, AttemptStore, Ending, Operation, Reply},
     },
     key::Key,
+    middleware::body::gate::Gate,
     monitor::{Monitor, RequestOutcome},
 };
 
@@ -165,6 +166,18 @@ impl KeyLease {
                 .monitor
                 .warn("a response was sent before it could be stored: its outcome is unknown until Redis is back");
         }
+    }
+
+    /// Returns the gate of a response's body. The lease lasts until the server takes that, and the outcome is unknown if it never does.
+    pub(super) fn end_when_taken(mut self, ending: Ending) -> Gate {
+        let tasks = self.keys.unfinished.clone();
+        Gate::new(|is_taken| {
+            tasks.spawn(async move {
+                if *self.renew_during(is_taken.wait()).await {
+                    self.end(ending).await;
+                }
+            })
+        })
     }
 
     async fn request(&mut self, reruns: bool) -> Result<Reply, BackendError> {

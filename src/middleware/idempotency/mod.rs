@@ -11,6 +11,7 @@ mod record;
 mod request;
 #[expect(clippy::disallowed_methods, reason = "measures how long a duplicate waits")]
 mod service;
+mod transaction;
 mod unread;
 
 pub use self::{

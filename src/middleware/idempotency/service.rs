@@ -24,6 +24,7 @@ use super::{
     problem::Problem,
     record::{decode, encode},
     request::{Fingerprint, IDEMPOTENCY_KEY, IdempotencyKey, parse_key},
+    transaction::Harmless,
     unread::discard,
 };
 use crate::{
@@ -35,6 +36,7 @@ use crate::{
     key::Key,
     middleware::{
         body::{
+            gate::Gated,
             request_body::{PartialBody, RequestBody},
             response_body::ResponseBody,
         },
@@ -67,6 +69,7 @@ pub(super) struct Config {
     pub(super) keys: Keys,
     pub(super) scope: Arc<ScopeOf>,
     pub(super) is_exempt: Arc<dyn Fn(&response::Parts) -> bool + Send + Sync>,
+    pub(super) harmless: Harmless,
     pub(super) requires_key: bool,
     pub(super) reruns: bool,
     pub(super) wait_timeout: Duration,
@@ -130,6 +133,8 @@ struct Admitted<B: Body> {
     key: Key,
     fingerprint: Fingerprint,
     route: KeptRoute,
+    /// Outer middleware may still roll back what the handler writes.
+    may_roll_back: bool,
 }
 
 /// The task of a handler. If it outlives its client, the layers outside learn of its end, and the log of a late one.
@@ -200,7 +205,7 @@ where
         monitored.set(|| outcome);
         monitored.record();
     };
-    let Admitted { mut request, names, key, fingerprint, route } = match admit(&config, request).await {
+    let Admitted { mut request, names, key, fingerprint, route, may_roll_back } = match admit(&config, request).await {
         Ok(admitted) => admitted,
         Err(problem) => {
             conclude(RequestOutcome::Refused(problem.name));
@@ -214,7 +219,7 @@ where
             request.extensions_mut().insert(IdempotencyKey { fence, is_rerun, ..names });
             let effect = request.extensions().get::<Effect>().cloned();
             let outer = request.extensions().get::<OuterWrites>().cloned().unwrap_or_default();
-            let mut handler: Call<_> = Box::pin(run(Arc::clone(&config), *lease, inner, request));
+            let mut handler: Call<_> = Box::pin(run(Arc::clone(&config), *lease, inner, request, may_roll_back));
             if let Some(effect) = effect {
                 handler = effect.in_scopes(handler);
             }
@@ -264,7 +269,7 @@ async fn admit<B>(config: &Config, request: Request<B>) -> Result<Admitted<B>, P
 where
     B: Body<Data = Bytes, Error: Send> + Send + 'static,
 {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let names = match names(config, &head) {
         Ok(names) => names,
         Err(problem) => {
@@ -285,7 +290,8 @@ where
     let key = config.keys.key(&names.scope, &names.key);
     let fingerprint = Fingerprint::new(&key, &head, &content);
     let route = KeptRoute::of(&head, ResponseSemantics::Http);
-    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint, route })
+    let may_roll_back = config.harmless.may_roll_back(&mut head, &names.scope, &*config.scope, &config.keys.monitor);
+    Ok(Admitted { request: Request::from_parts(head, body.into()), names, key, fingerprint, route, may_roll_back })
 }
 
 fn names(config: &Config, head: &request::Parts) -> Result<IdempotencyKey, Problem> {
@@ -336,6 +342,7 @@ async fn run<S, B, R>(
     mut lease: KeyLease,
     mut inner: S,
     request: Request<B>,
+    may_roll_back: bool,
 ) -> Result<Response<IdempotentBody<R>>, S::Error>
 where
     S: Service<Request<B>, Response = Response<R>>,
@@ -347,10 +354,12 @@ where
     lease.start_handler();
     let mut execution = monitor.execution(|| original_path(&request), None);
     let response = lease.renew_during(inner.call(request)).await;
-    let (head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
+    let (mut head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
 
     let (body, ending) = if (config.is_exempt)(&head) {
         (RequestBody::untouched(body), Ending::Withdrawn)
+    } else if head.status.is_server_error() || head.status == StatusCode::REQUEST_TIMEOUT {
+        (RequestBody::untouched(body), Ending::Unknown)
     } else {
         let mut body = lease.renew_during(buffer(body, config.max_response_body)).await;
         let ending = match whole(&mut body, config.max_response_body) {
@@ -374,6 +383,10 @@ where
     #[allow(clippy::drop_non_drop, reason = "with metrics, this ends the measured time")]
     drop(execution);
 
+    if may_roll_back && !head.status.is_client_error() && matches!(ending, Ending::Response(_)) {
+        head.extensions.insert(Gated);
+        return Ok(Response::from_parts(head, ResponseBody::gated(body, lease.end_when_taken(ending))));
+    }
     lease.end(ending).await;
     Ok(Response::from_parts(head, ResponseBody::untouched(body)))
 }

@@ -29,6 +29,7 @@ use crate::{
     middleware::{
         body::{
             frames::AnyBody,
+            gate::Gated,
             recorder::Recorded,
             reply_body::{Reply, ReplyBody},
         },
@@ -133,6 +134,7 @@ pub(crate) async fn change(
     if let Some(is_rejection) = is_rejection
         && outcome == WriteOutcome::Succeeded
         && !is_stream(&head.headers)
+        && !is_gated(&head)
     {
         (body, outcome) = Box::pin(read_outcome(&context, is_rejection, &head, body)).await;
     }
@@ -166,7 +168,7 @@ async fn read_outcome(
 
 async fn after_call(target: &Target, outcome: WriteOutcome, head: response::Parts, body: AnyBody) -> Reply {
     let status = WriteOutcome::of_call(&head.headers);
-    if outcome == WriteOutcome::Succeeded && status.is_none() && !body.is_end_stream() {
+    if outcome == WriteOutcome::Succeeded && status.is_none() && (is_gated(&head) || !body.is_end_stream()) {
         let body = purge_before_status(body, target.affected(outcome, Some(&head)));
         return Response::from_parts(head, ReplyBody::untouched(body));
     }
@@ -232,6 +234,10 @@ async fn invalidate(target: &Target, outcome: WriteOutcome, head: response::Part
 /// A client's middleware cannot commit for the upstream.
 fn may_commit_outside(target: &Target) -> bool {
     !target.context.config.keys.is_outgoing && may_hold_transaction(&target.head.extensions)
+}
+
+fn is_gated(head: &response::Parts) -> bool {
+    head.extensions.get::<Gated>().is_some()
 }
 
 fn length_of(head: &response::Parts) -> Option<u64> {

@@ -1,14 +1,5 @@
-use axum::{
-    BoxError, Router, body::Body, error_handling::HandleErrorLayer, extract::Request, http::StatusCode,
-    response::Response, routing::Route,
-};
-use tower::{ServiceExt, layer::layer_fn, service_fn};
-use tower_singleflight::{
-    IdempotencyLayer,
-    backend::Backend,
-    idempotency::{IdempotencyHandle, IdempotencyKey},
-    middleware::RequestBody,
-};
+use axum::Router;
+use tower_singleflight::{IdempotencyLayer, backend::Backend, idempotency::IdempotencyHandle};
 
 /// Replace this with the type that your login middleware, outside this layer, adds to each request.
 #[derive(Clone)]
@@ -28,19 +19,5 @@ pub fn idempotent(payments: Router, redis: impl Backend) -> (Router, Idempotency
             is_rejected || head.extensions.get::<RolledBack>().is_some()
         });
     let handle = layer.handle();
-
-    let answer_error = HandleErrorLayer::new(async |_: BoxError| StatusCode::INTERNAL_SERVER_ERROR);
-    let confirm = layer_fn(|route: Route| service_fn(move |request| fail_if_unconfirmed(route.clone(), request)));
-    // A tuple lists its layers from the outside in.
-    (payments.route_layer((answer_error, layer, confirm)), handle)
-}
-
-/// Any other 5xx may have committed. It would be replayed, whereas an `Err` leaves the outcome for you to resolve.
-async fn fail_if_unconfirmed(route: Route, request: Request<RequestBody<Body>>) -> Result<Response, BoxError> {
-    let has_key = request.extensions().get::<IdempotencyKey>().is_some();
-    let response = route.oneshot(request).await?;
-    if has_key && response.status().is_server_error() && response.extensions().get::<RolledBack>().is_none() {
-        return Err("the commit was not confirmed".into());
-    }
-    Ok(response)
+    (payments.route_layer(layer), handle)
 }

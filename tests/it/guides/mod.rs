@@ -124,7 +124,7 @@ async fn unconfirmed_payment_waits_for_an_operator() {
     let memories = backends();
     let (_, keys) = idempotent(Router::new().route("/payments", post(async || ())), memories[0].replica());
     let [first, second] = bank(memories, &calls, |_| StatusCode::BAD_GATEWAY.into_response());
-    assert_eq!(send(&first, payment("ann")).await.status(), StatusCode::INTERNAL_SERVER_ERROR);
+    assert_eq!(send(&first, payment("ann")).await.status(), StatusCode::BAD_GATEWAY);
     assert!(text(send(&second, payment("ann")).await).await.contains("outcome-unknown"));
 
     let previous = keys.resolve("ann", "7", http::Response::new("payment 1")).await.unwrap();

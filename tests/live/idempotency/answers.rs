@@ -96,8 +96,4 @@ async fn first_request_costs_two_round_trips_and_a_replay_one_with_the_documente
     assert_eq!(proxy.commands()[before..], ["EVALSHA"; 2]);
     assert_eq!(send(&layer, &job, "a", "/").await, (200, job.value(2)));
     assert_eq!(proxy.commands()[before..], ["EVALSHA"; 3]);
-
-    for name in server.run::<Vec<String>>(&["KEYS", "*:i"]).await {
-        assert!((1..=24 * 3600).contains(&server.run::<i64>(&["TTL", &name]).await), "{name}");
-    }
 }

@@ -62,7 +62,7 @@ async fn accept(upstream: &TcpListener) -> (TcpStream, String) {
 #[tokio::test]
 async fn exempt_statuses_free_the_key() {
     within(async {
-        let (upstream, proxy) = start(&["--idempotency-exempt", "401,429"]).await;
+        let (upstream, proxy) = start(&[]).await;
         let runs = Arc::new(AtomicUsize::new(0));
         let app = Router::new().fallback(async move || {
             StatusCode::from_u16([429, 401, 403, 200][runs.fetch_add(1, Ordering::Relaxed)]).unwrap()

@@ -43,7 +43,7 @@ async fn retry_receives_the_same_response_whatever_its_status() {
     on_both(async |backends| {
         let [one, other] = backends.map(|backend| layer(backend).wait_timeout(Duration::ZERO));
         let handler = Handler::quick();
-        let cases = [("/201", 3), ("/400", 0), ("/500", 3), ("/503", 3), ("/200", 500_000)];
+        let cases = [("/201", 3), ("/400", 0), ("/403", 3), ("/409", 3), ("/200", 500_000)];
         for (path, length) in cases {
             let first = handler.send(&one, request("POST", path, path, chunked(length))).await;
             assert!(!first.is_replayed && first.trailers.is_some());
@@ -51,6 +51,31 @@ async fn retry_receives_the_same_response_whatever_its_status() {
             assert_eq!(handler.send(&other, request("POST", path, path, chunked(length))).await, first.replayed());
         }
         assert_eq!(handler.runs(), cases.len());
+    })
+    .await;
+}
+
+/// The client receives the handler's response in each case. A closure replaces the default.
+#[tokio::test(start_paused = true)]
+async fn refusal_frees_the_key_and_a_failure_leaves_its_outcome_unknown() {
+    use KeyState::{Completed, Unknown, Unused};
+
+    on_both(async |[backend, _]| {
+        let (default, custom) = (layer(backend.clone()), layer(backend).exempt(|head| head.status == 503));
+        for (status, by_default, by_closure) in [
+            (401, Unused, Completed),
+            (429, Unused, Completed),
+            (408, Unknown, Unknown),
+            (500, Unknown, Unknown),
+            (503, Unknown, Unused),
+        ] {
+            for (name, layer, state) in [("default", &default, by_default), ("custom", &custom, by_closure)] {
+                let key = format!("{name} {status}");
+                let answer = Handler::quick().send(layer, request("POST", &format!("/{status}"), &key, "")).await;
+                assert_eq!((answer.status, &answer.body[..]), (status, &b"run 1: "[..]));
+                assert_eq!(layer.handle().state("ada", &key).await.unwrap(), state, "{key}");
+            }
+        }
     })
     .await;
 }

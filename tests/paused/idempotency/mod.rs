@@ -2,6 +2,7 @@
 
 mod answers;
 mod faults;
+mod outer_commits;
 mod reports;
 
 use std::convert::Infallible;

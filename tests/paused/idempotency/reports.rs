@@ -28,9 +28,9 @@ async fn log_names_an_unknown_key_before_any_retry_and_not_its_scope() {
 #[tokio::test(start_paused = true)]
 async fn first_replay_of_a_429_logs_the_remedy() {
     let log = Log::install();
-    let layer = layer(Memory::new());
+    let layer = layer(Memory::new()).exempt(|_| false);
     let handler = Handler::quick();
-    for (path, is_logged) in [("/500", false), ("/500", false), ("/429", false), ("/429", true)] {
+    for (path, is_logged) in [("/403", false), ("/403", false), ("/429", false), ("/429", true)] {
         handler.send(&layer, request("POST", path, path, "")).await;
         assert_eq!(log.take().concat().contains("`exempt`"), is_logged, "{path}");
     }

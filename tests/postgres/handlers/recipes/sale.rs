@@ -21,7 +21,7 @@ pub(crate) struct Shop {
 
 pub(crate) async fn buy(State(shop): State<Shop>, Path(id): Path<i64>) -> StatusCode {
     // The handler waits without a connection, and leaves the queue if its client does.
-    let mutex = Mutex::new(shop.redis, format!("stock:{id}")).auto_renew(true);
+    let mutex = Mutex::new(shop.redis, format!("stock:{id}"));
     let Ok(guard) = mutex.lock().await else { return StatusCode::SERVICE_UNAVAILABLE };
 
     // The task owns the guard, so the lock is held until the commit has ended.
