@@ -34,7 +34,7 @@ groups:
           summary: "Redis keeps refusing some commands of {{ $labels.instance }}"
           description: >-
             The affected responses are neither cached nor shared. The log of the replica names the cause. If Redis is full, raise
-            maxmemory or set an eviction policy. If a resharding was interrupted, run `redis-cli --cluster fix`.
+            maxmemory or set the policy volatile-lru. If a resharding was interrupted, run `redis-cli --cluster fix`.
 
       - alert: SingleflightInvalidationsPending
         expr: sum by (instance) (singleflight_pending_invalidations) > 0

@@ -7,6 +7,8 @@ pub struct BackendError {
     kind: ErrorKind,
     message: String,
     source: Option<Box<dyn Error + Send + Sync>>,
+    /// The store has refused something that it could evict.
+    pub(crate) is_evictable: bool,
 }
 
 /// The kind of a [`BackendError`].
@@ -42,7 +44,7 @@ impl ErrorKind {
 impl BackendError {
     /// Returns an error of this kind. `message` is one lower-case clause with the cause, and the remedy if there is one.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None }
+        Self { kind, message: message.into(), source: None, is_evictable: false }
     }
 
     /// Sets the cause of the error.
@@ -56,7 +58,7 @@ impl BackendError {
     pub(crate) fn duplicate(&self) -> Self {
         let causes = iter::successors(self.source(), |cause| (*cause).source());
         let text = causes.map(ToString::to_string).reduce(|text, cause| format!("{text}: {cause}"));
-        Self { kind: self.kind, message: self.message.clone(), source: text.map(Into::into) }
+        Self { message: self.message.clone(), source: text.map(Into::into), ..*self }
     }
 
     /// Returns the kind of the error.

@@ -3,7 +3,7 @@
 use std::{future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
-    AtHand, BackendError, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch,
+    AtHand, BackendError, Begin, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch,
     outage::OutageCache,
     permits::{PermitStore, ReportCarrier},
     transport::Transport,
@@ -56,6 +56,11 @@ pub trait Extras: Send + Sync + 'static {
 
     /// Returns whether `get_if_known_fresh` is likely to find a record, if the backend can tell without preparing that read.
     fn is_known_fresh(&self, key: &Key) -> Option<bool> {
+        None
+    }
+
+    /// Begins the flight of a job, whose lease and result the store must not evict. Returns `None` if a plain begin does that.
+    fn begin_job<'a>(&'a self, key: &'a Key, begin: Begin) -> Option<Reply<'a, lease::Begun<Found, Watch>>> {
         None
     }
 

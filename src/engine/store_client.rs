@@ -24,7 +24,7 @@ use crate::{
     key::Key,
     monitor::{CodecMonitor, LeaseEvent, lease},
     protocol::{
-        flight::{Attempt, Input, Joins, Timing, Unanswered},
+        flight::{Attempt, Input, Joins, Timing, Unanswered, Uncoordinated},
         lease::Begun,
     },
     sync::lock,
@@ -552,10 +552,11 @@ impl<T: 'static> BeginRequest<T> {
             let mut value = None;
             let mut watch = None;
             let mut job_tags = None;
-            let begun = match carrier.zip(report.as_ref()) {
+            let job = self.has_job_caller.then(|| backend.extras().begin_job(key, self.begin)).flatten();
+            let begun = job.unwrap_or_else(|| match carrier.zip(report.as_ref()) {
                 Some((carrier, report)) => carrier.begin(key, self.begin, &report.piggyback),
                 None => backend.begin(key, self.begin),
-            };
+            });
             let mut begun = match begun.await {
                 Ok(begun) => begun.map(
                     |found| {
@@ -570,7 +571,8 @@ impl<T: 'static> BeginRequest<T> {
                 Err(error) => {
                     let may_have_run = has_led || error.may_have_run();
                     let is_refused = error.kind() == ErrorKind::Refused;
-                    return self.unanswered(Unanswered { may_have_run, is_refused, is_undecodable: false });
+                    let obstacle = error.is_evictable.then_some(Uncoordinated::Evictable);
+                    return self.unanswered(Unanswered { may_have_run, is_refused, obstacle });
                 }
             };
 
@@ -601,7 +603,10 @@ impl<T: 'static> BeginRequest<T> {
             match &mut begun {
                 // Removing it would run the job again, each time that the other build of a deploy is asked.
                 Begun::Hit(_) | Begun::Stale(_) if is_undecodable => {
-                    return self.unanswered(Unanswered { is_undecodable, ..Unanswered::default() });
+                    return self.unanswered(Unanswered {
+                        obstacle: Some(Uncoordinated::Undecodable),
+                        ..Unanswered::default()
+                    });
                 }
                 // The record cannot be decoded, and would be returned until it expires. Invalidate it once.
                 Begun::Hit(_) | Begun::Stale(_) if value.is_none() => {

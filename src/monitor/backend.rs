@@ -35,16 +35,7 @@ pub(crate) struct BackendMonitor {
     connections: Mutex<Connections>,
     /// The servers whose breaker is open.
     broken: Mutex<BTreeSet<String>>,
-    eviction: Mutex<Eviction>,
     warnings: Throttle,
-}
-
-/// What decides the warning about an eviction policy. The connection and the layer may come in either order.
-#[derive(Debug, Default)]
-struct Eviction {
-    /// The address of a server that evicts, and its policy.
-    server: Option<(String, String)>,
-    has_idempotency_keys: bool,
 }
 
 /// The connections by server and purpose, each with the reason if it is lost.
@@ -131,36 +122,13 @@ impl BackendMonitor {
         );
     }
 
-    /// Notes that a server evicts keys when it is full.
+    /// Reports a server that may evict any key when it is full.
     pub(crate) fn evicts(&self, address: &str, policy: &str) {
-        self.check_eviction(|eviction| eviction.server = Some((address.to_owned(), policy.to_owned())));
-    }
-
-    /// Notes that the servers hold idempotency keys, which no policy may evict.
-    #[cfg(feature = "idempotency")]
-    pub(crate) fn holds_idempotency_keys(&self) {
-        self.check_eviction(|eviction| eviction.has_idempotency_keys = true);
-    }
-
-    /// Applies a change, and warns once of a risky policy.
-    fn check_eviction(&self, change: impl FnOnce(&mut Eviction)) {
-        let mut eviction = lock(&self.eviction);
-        change(&mut eviction);
-        let Some((address, policy)) = eviction.server.clone() else { return };
-        let (risk, advice) = if eviction.has_idempotency_keys {
-            ("idempotency keys, whose requests then run again", "noeviction")
-        } else {
-            // A held lock is renewed often, but it is young and expires soon. So only eviction by last use spares it.
-            ("held locks, running flights or the list of purges", "volatile-lru")
-        };
-
-        drop(eviction);
-        if policy != advice {
-            log_due!(
-                WARN ONCE, self.warnings, "eviction", advice;
-                "redis at {address} has maxmemory-policy {policy}, so when it is full it may evict {risk}; set {advice}"
-            );
-        }
+        log_due!(
+            WARN ONCE, self.warnings, "eviction";
+            "redis at {address} has maxmemory-policy {policy}, so when it is full it may evict the list of purges, and it is unsafe \
+             for locks, jobs and idempotency keys; set volatile-lru"
+        );
     }
 
     /// Reports whether requests bypass a server, because it fails, is slow, or refuses writes.

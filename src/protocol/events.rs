@@ -164,8 +164,8 @@ pub struct Unanswered {
     pub may_have_run: bool,
     /// The store has refused it, for example for lack of memory, and may still acknowledge invalidations.
     pub is_refused: bool,
-    /// The store has the result of a job, which this replica can neither decode nor replace.
-    pub is_undecodable: bool,
+    /// Why a job has no lease although the store has answered.
+    pub obstacle: Option<Uncoordinated>,
 }
 
 /// The outcome of the work.
@@ -348,6 +348,8 @@ pub enum Uncoordinated {
     Overloaded,
     /// The key has the stored result of a job, which this group cannot decode. It is kept, so that the job does not run again.
     Undecodable,
+    /// Redis has an `allkeys-*` policy, so it could evict the lease or the result of a job.
+    Evictable,
 }
 
 impl Uncoordinated {
@@ -362,6 +364,7 @@ impl Uncoordinated {
             Self::Superseded => "lease lost",
             Self::Overloaded => "overloaded",
             Self::Undecodable => "undecodable",
+            Self::Evictable => "evictable",
         }
     }
 }
@@ -377,6 +380,10 @@ impl fmt::Display for Uncoordinated {
             Self::Superseded => "the lease was lost while the work ran",
             Self::Overloaded => "too many callers were waiting, or too many jobs were running without a caller",
             Self::Undecodable => "the job has already run, but its stored result cannot be decoded",
+            Self::Evictable => {
+                "redis could evict the job, because its maxmemory-policy is allkeys-lru, allkeys-lfu or allkeys-random; set \
+                 volatile-lru or noeviction, or `accept_eviction(true)` on the backend if a second run is harmless"
+            }
         })
     }
 }

@@ -20,7 +20,7 @@ section! {
     /// |---|---|
     /// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
     /// | `application` | required: the application's namespace on that Redis |
-    /// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `near_cache`, `near_cache_lag`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
+    /// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `accept_eviction`, `near_cache`, `near_cache_lag`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
     #[derive(Clone)]
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "the same file is valid for a build without Redis"))]
     pub struct BackendSettings {
@@ -33,6 +33,7 @@ section! {
         state_retention: Option<Limit>,
         breaker_pause: Option<Limit>,
         inline_limit: Option<MaxSize>,
+        accept_eviction: Option<bool>,
         near_cache: Option<Capacity>,
         near_cache_lag: Option<Lag>,
         outage_cache: Option<OutageSettings>,
@@ -102,6 +103,7 @@ impl BackendSettings {
             .with(&self.state_retention, |redis, time| redis.state_retention(time.0))
             .with(&self.breaker_pause, |redis, time| redis.breaker_pause(time.0))
             .with(&self.inline_limit, |redis, bytes| redis.inline_limit(bytes.0))
+            .with(&self.accept_eviction, |redis, accepts| redis.accept_eviction(*accepts))
             .with(&self.near_cache, |redis, bytes| redis.near_cache(bytes.0))
             .with(&self.near_cache_lag, |redis, time| redis.near_cache_lag(time.0))
             .with(&self.outage_cache, |redis, cache| redis.outage_cache(cache.ttl.0, cache.bytes.0))

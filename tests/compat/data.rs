@@ -69,7 +69,7 @@ async fn assert_open(commands: &Path, fixture: Fixture) {
     load(&server, &commands).await;
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
 
-    samples::assert_open(&checkout, fixture).await;
+    samples::assert_open(&checkout, fixture, Version::Release).await;
     if fixture >= Fixture::Rules {
         journal::assert_open(&checkout, &server).await;
     }

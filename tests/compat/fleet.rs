@@ -67,6 +67,8 @@ in_both_roles! {
     late_commit_reaches_the_other [];
 
     lock_has_one_holder [];
+    released_lock_is_not_restored [];
+    invalidated_job_is_not_restored [];
     permits_are_shared [];
     limit_holds_after_each_has_used_it [];
     duplicate_waits_for_the_first_attempt [];
@@ -268,7 +270,7 @@ impl<'a> MixedFleet<'a> {
 
     pub async fn stored_results_are_hits(&self) {
         samples::write(&self.a).await;
-        samples::assert_open(&self.b, Fixture::Release).await;
+        samples::assert_open(&self.b, Fixture::Release, self.a.version).await;
     }
 
     /// Fails if a page that the release has stored for one header answers the checkout's request with another one, or with none.
@@ -399,6 +401,37 @@ impl<'a> MixedFleet<'a> {
             }
         };
         tokio::join!(contend(a, "a1"), contend(b, "b1"), contend(a, "a2"), contend(b, "b2"));
+    }
+
+    /// `b` gets the lock from `a`, by its queue and by its token. Fails if the copy that `a` has made brings it back after the release.
+    pub async fn released_lock_is_not_restored(&self) {
+        let Self { a, b, .. } = self;
+        let lock = |replica: &Replica, token: &str| replica.ask::<Held>(Command::Lock { token: token.into() });
+        let is_free = async || a.ask::<Option<Held>>(Command::Holder).await.is_none();
+
+        lock(a, "first").await;
+        let second = lock(b, "second");
+        until(true, async || self.has_queued("second").await).await;
+        a.execute(Command::Unlock { token: "first".into() }).await;
+        second.await;
+        b.execute(Command::Unlock { token: "second".into() }).await;
+        assert!(is_free().await);
+
+        lock(a, "third").await;
+        b.execute(Command::Unlock { token: "third".into() }).await;
+        assert!(is_free().await);
+    }
+
+    /// Fails if `b` runs a job of `a` again, or if the copy of its result outlasts an invalidation by `b`.
+    pub async fn invalidated_job_is_not_restored(&self) {
+        let Self { a, b, .. } = self;
+        let key = || Key::Text("nightly".into());
+        let run = async |replica: &Replica, text| {
+            replica.ask::<Value>(Command::RunStrict { key: key(), value: value(text, &[]) }).await.text
+        };
+        assert_eq!([run(a, "first").await, run(b, "second").await], ["first"; 2]);
+        b.execute(Command::Invalidate(key())).await;
+        assert_eq!([run(a, "third").await, run(b, "fourth").await], ["third"; 2]);
     }
 
     async fn has_queued(&self, token: &str) -> bool {

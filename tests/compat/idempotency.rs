@@ -61,13 +61,18 @@ pub async fn write(replica: &Replica) {
 }
 
 /// Fails if the name of a key, the fingerprint of a request, the fields of an entry or the format of a response change.
-pub async fn assert_open(replica: &Replica) {
+///
+/// Only version 0.1 stores a 502, so `replays_errors` says whether that has written the keys.
+pub async fn assert_open(replica: &Replica, replays_errors: bool) {
     let again = page(&[], "a second effect");
     let send = async |request: Request| replica.request(&request, &again).await.content;
     let executions = replica.executions().await;
 
     for (request, page) in completed() {
-        assert_replayed(send(request).await, &page);
+        match send(request).await {
+            retry if page.status == 502 && !replays_errors => assert_problem(&retry, 500, "outcome-unknown"),
+            retry => assert_replayed(retry, &page),
+        }
     }
     assert_replayed(send(payment("resolved")).await, &page(&[], "by an operator"));
     assert_problem(&send(payment("unknown")).await, 500, "outcome-unknown");

@@ -34,7 +34,7 @@ pub async fn checkout_handle(server: &Server) -> Redis {
 
 /// A running replica. Dropping it kills its process.
 pub struct Replica {
-    version: Version,
+    pub version: Version,
     process: Example,
     client: reqwest::Client,
 }

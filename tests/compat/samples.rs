@@ -13,7 +13,7 @@ use crate::{
     groups, idempotency, invalidation, nesting,
     observe::until,
     permits,
-    process::Replica,
+    process::{Replica, Version},
     settings, shadow,
 };
 
@@ -240,7 +240,7 @@ pub async fn write(replica: &Replica) {
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss. So are the pages
 /// of a fixture that does not mark them.
-pub async fn assert_open(replica: &Replica, fixture: Fixture) {
+pub async fn assert_open(replica: &Replica, fixture: Fixture, writer: Version) {
     let new_page = page(&[("vary", "accept-language")], "new");
     let new_value = value("new", &[]);
 
@@ -266,7 +266,7 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture) {
     }
 
     if fixture >= Fixture::Idempotency {
-        idempotency::assert_open(replica).await;
+        idempotency::assert_open(replica, matches!(writer, Version::Release)).await;
         shadow::assert_open(replica).await;
         permits::use_each_limit(replica, 300).await;
     }

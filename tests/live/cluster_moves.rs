@@ -142,7 +142,9 @@ async fn lock_follows_its_keys_to_any_node() {
         let guard = Mutex::new(redis, NAME).ttl(LONG).lock().await.unwrap();
         let () = new.run(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &ids[0]]).await;
         let () = source.run(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &ids[1]]).await;
-        let () = source.run(&["MIGRATE", "127.0.0.1", &port, "", "0", "60000", "KEYS", &keys[0], &keys[1]]).await;
+        for key in source.run::<Vec<String>>(&["CLUSTER", "GETKEYSINSLOT", &slot, "10"]).await {
+            let () = source.run(&["MIGRATE", "127.0.0.1", &port, &key, "0", "60000"]).await;
+        }
 
         guard.extend().await.expect(endpoint);
         guard.unlock().await.expect(endpoint);

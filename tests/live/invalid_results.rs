@@ -95,6 +95,8 @@ async fn record_of_another_key_is_a_miss() {
             .unwrap(),
         "run 1"
     );
+    // Otherwise the job's own result would come back from its copy.
+    let () = server.run(&["UNLINK", &forge::name(APP, &group_key("key"), "s")]).await;
     let record: Vec<u8> = server.run(&["GET", &forge::name(APP, &group_key("key"), "r")]).await;
     let fence = u64::from_be_bytes(record[4..12].try_into().unwrap());
     for (fence, expected) in [(fence, "run 2"), (7, "run 3")] {

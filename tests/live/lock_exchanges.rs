@@ -29,7 +29,7 @@ impl Process {
             handles.push(redis);
             proxies.push(proxy);
         }
-        Self { mutex: Mutex::new(handles, "exchanges").ttl(LONG), proxies }
+        Self { mutex: Mutex::new(handles, "exchanges").ttl(LONG).auto_renew(false), proxies }
     }
 
     fn paid(&self) -> Vec<Paid> {

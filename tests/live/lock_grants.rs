@@ -13,7 +13,7 @@ use crate::support::{
     calls::{LONG, PATIENCE},
     fleet::until,
     forge,
-    locks::{StoredLock, acquire, ask, back, floor_of, grant, lock_keys, waiters, waiting},
+    locks::{StoredLock, acquire, ask, back, floor_lifetime, floor_of, grant, lock_keys, waiters, waiting},
     patient,
 };
 
@@ -105,7 +105,7 @@ async fn granted_lock_has_values_of_its_request() {
             assert_eq!((&*holder.token, holder.fence, seen.as_deref()), ("b", fence, metadata));
             let left: i64 = server.run(&["PTTL", &name]).await;
             let ms = i64::try_from(ttl.as_millis()).unwrap();
-            let after: i64 = server.run(&["PTTL", &floor]).await;
+            let after = floor_lifetime(&server, &name).await;
             // Redis rounds the time that has passed.
             let passed = i64::try_from(released.elapsed().as_millis()).unwrap() + 10;
             assert!((ms - passed..=ms).contains(&left), "{left} after {passed} ms");

@@ -128,8 +128,8 @@ pub async fn declared(server: &Server, operations: impl AsyncFnOnce()) -> BTreeS
             "EVAL" | "EVALSHA" => {
                 let count: usize = words[2].parse().unwrap();
                 declared = words[3..3 + count].iter().map(|&name| name.to_owned()).collect();
-                // The heartbeat runs at any time.
-                if !declared[0].contains(":probe:") {
+                // The heartbeat and the sweeper run at any time.
+                if !declared[0].contains(":probe:") && !support::proxy::is_of_sweeper(words[1]) {
                     counts.insert((!declared[0].contains("}:"), count));
                 }
             }

@@ -30,6 +30,7 @@ mod reconnecting;
 mod rig;
 mod round_trips;
 mod strict;
+mod sweeps;
 mod trimming;
 mod undelivered;
 mod verify;

@@ -56,6 +56,7 @@ impl Server {
         // Without a subscription, a duplicate learns of the end by its next check.
         let inbox = self.subscription.current_inbox().map_or_else(String::new, |inbox| hex(&inbox.0));
         let digest = key.digest();
+        let checks_policy = self.policy.is_due();
 
         let mut args: Vec<&[u8]> = vec![
             name.as_bytes(),
@@ -67,14 +68,15 @@ impl Server {
             self.local.names.channel().as_bytes(),
             &digest.0,
             attempt.and_then(|attempt| attempt.multipart.as_ref()).map_or(&[], |hash| hash),
+            if checks_policy { b"1" } else { b"0" },
         ];
         args.extend(response.map(|response| &response[..]));
         let entry = self.local.names.attempts(key);
-        let keys = [&*entry];
-        let call = script::ATTEMPTS.call(&keys, &args);
         // Any reply may contain a large response.
         let connection = response.map_or(&self.results, |response| self.connection(response.len()));
-        let reply = connection.run(&call).await?;
+        let (reply, _) = self.run_lasting(connection, &script::ATTEMPTS, &[&entry], &args, None).await?;
+        let is_new = matches!(number(&reply, 3), Ok(1));
+        self.policy.judge(&reply, checks_policy && is_new)?;
 
         Ok(match number(&reply, 0)? {
             0 => Reply::Unused,

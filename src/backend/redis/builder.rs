@@ -25,6 +25,7 @@ use super::{
     replay::replay_writes,
     retention::Retention,
     server::Server,
+    sweeper::Sweeper,
     topology::{Servers, cluster::Cluster},
 };
 use crate::backend::{
@@ -133,6 +134,7 @@ impl RedisBuilder {
             state_retention: Duration::from_secs(60),
             inline_limit: 8 * 1024,
             breaker_pause: Duration::from_secs(1),
+            accepts_eviction: false,
         };
         Self {
             application,
@@ -314,6 +316,15 @@ impl RedisBuilder {
         self
     }
 
+    /// Allows locks, [jobs](crate::Group::run_strict) and idempotency keys on a Redis that may evict them. Default: `false`.
+    ///
+    /// Under an `allkeys-*` policy with a `maxmemory`, new ones fail closed, because a lock could get two holders, and a job or a
+    /// payment could run twice. Accept that only if a second run merely wastes work. The cache never needs this setting.
+    pub fn accept_eviction(mut self, accepts: bool) -> Self {
+        self.settings.accepts_eviction = accepts;
+        self
+    }
+
     /// Sets a credentials provider, for passwords that expire or rotate. Its user name and password replace those in the address,
     /// and are also used for Sentinels that require authentication and have no credentials of their own.
     ///
@@ -491,6 +502,11 @@ impl RedisBuilder {
             near_cache = near_cache.without_hits();
         }
         process_state.near_cache_lag = near_cache.lag;
+        process_state.has_remote_clock = true;
+        #[cfg(feature = "__simulation")]
+        if self.simulated.is_some() {
+            process_state.has_remote_clock = false;
+        }
 
         #[cfg(feature = "admin")]
         process_state.process.set_backend(&application, names.database(), Arc::clone(&monitor));
@@ -506,6 +522,7 @@ impl RedisBuilder {
             ports: Ports::default(),
             known: Arc::default(),
             awaited: Arc::default(),
+            used_indexes: Arc::default(),
             #[cfg(feature = "admin")]
             process: Arc::clone(&process_state.process),
             #[cfg(feature = "admin")]
@@ -545,7 +562,9 @@ impl RedisBuilder {
         });
         let retention = Arc::new(Retention::new(Arc::clone(&purges), process_state.unfinished.clone()));
         let trims = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&retention).run()));
-        let client = Arc::new(Client { process_state, local, servers, purges, retention, _tasks: [recoveries, trims] });
+        let sweeps = AbortOnDropHandle::new(tokio::spawn(Sweeper::new(local.clone(), Arc::clone(&servers)).run()));
+        let _tasks = [recoveries, trims, sweeps];
+        let client = Arc::new(Client { process_state, local, servers, purges, retention, _tasks });
         tokio::spawn(replay_writes(Arc::downgrade(&client), due));
         Ok(Redis(client))
     }

@@ -12,7 +12,7 @@ use super::{
     local::Local,
     purges::PurgeStore,
     retention::Retention,
-    server::Verdict,
+    server::{BeginKind, Verdict},
     topology::{
         Route, Servers, on_server,
         slot::{Slot, slot_of},
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     backend::{
         BackendError, Begin, Begun, ErrorKind, Fence, Found, Lifetimes, Owner, ProcessState, PurgeNumber, Reason,
-        Record, Renewed, Tag, Write, WriteKind, WriteNumber, permits::Piggyback, write_log::AcknowledgedWrite,
+        Record, Renewed, Tag, Write, WriteKind, WriteNumber, write_log::AcknowledgedWrite,
     },
     key::Key,
 };
@@ -33,8 +33,8 @@ pub(super) struct Client {
     pub(super) servers: Arc<Servers>,
     pub(super) purges: Arc<PurgeStore>,
     pub(super) retention: Arc<Retention>,
-    /// The tasks that report recoveries and trim the list of purges.
-    pub(super) _tasks: [AbortOnDropHandle<()>; 2],
+    /// The tasks that report recoveries, trim the list of purges, and remove expired lasting keys.
+    pub(super) _tasks: [AbortOnDropHandle<()>; 3],
 }
 
 impl Client {
@@ -46,17 +46,12 @@ impl Client {
         self.servers.route(|| self.slot(key))
     }
 
-    pub(super) async fn begin(
-        &self,
-        key: &Key,
-        begin: Begin,
-        piggyback: Option<&Piggyback>,
-    ) -> Result<Begun, BackendError> {
+    pub(super) async fn begin(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
         let mut verdict = self.known_verdict(key);
         let mut has_led = false;
         loop {
             let arrived = self.purges.head_reads.arrive();
-            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict, piggyback));
+            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict, kind));
             // The caller must give back a lease after an error.
             let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
             has_led |= matches!(begun, Begun::Lead { .. });

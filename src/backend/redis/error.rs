@@ -29,6 +29,8 @@ pub(super) struct Failure {
     pub(super) redirect: Option<Redirect>,
     /// True if the connection is being made: the attempt reports the cause if it fails.
     pub(super) is_explained_later: bool,
+    /// True if the server could evict what the command would have stored.
+    pub(super) is_evictable: bool,
 }
 
 /// The outcome of a command, as far as the health of its server is concerned.
@@ -69,6 +71,7 @@ impl Failure {
             crosses_slots: false,
             redirect: None,
             is_explained_later: false,
+            is_evictable: false,
         }
     }
 
@@ -96,6 +99,15 @@ impl Failure {
             ErrorKind::Config,
             format!("{problem}; use one that \"Servers and services\" in docs/redis.md lists as supported"),
         )
+    }
+
+    /// The server has a `policy` that can evict keys without a TTL.
+    pub(super) fn evictable(policy: &str) -> Self {
+        let message = format!(
+            "redis has maxmemory-policy {policy}, so it could evict a lock, an idempotency key or a job, whose work would then run \
+             twice; set volatile-lru or noeviction, or `accept_eviction(true)` on the backend if a second run is harmless"
+        );
+        Self { is_evictable: true, ..Self::new(ErrorKind::Config, message) }
     }
 
     /// The connection ended after a command was sent.
@@ -206,10 +218,9 @@ impl Failure {
                 ErrorKind::Config,
                 "the redis user lacks a right; `ACL LOG` on the server names it, and \"ACL permissions\" in docs/redis.md lists all",
             ),
-            "OOM" => (
-                ErrorKind::Refused,
-                "redis is out of memory; raise maxmemory, or set an eviction policy if it holds no idempotency keys",
-            ),
+            "OOM" => {
+                (ErrorKind::Refused, "redis is out of memory; raise maxmemory, or set maxmemory-policy volatile-lru")
+            }
             "NOREPLICAS" => (ErrorKind::Refused, "redis has too few replicas to accept writes; check its replicas"),
             "LOADING" => (ErrorKind::Refused, "redis is still loading its data; try again later"),
             "BUSY" => (ErrorKind::Refused, "redis is busy with a script; check for long-running scripts"),
@@ -378,7 +389,8 @@ fn code(error: &ServerError) -> &str {
 
 impl From<Failure> for BackendError {
     fn from(failure: Failure) -> Self {
-        let error = Self::new(failure.kind, failure.message);
+        let mut error = Self::new(failure.kind, failure.message);
+        error.is_evictable = failure.is_evictable;
         match failure.source {
             // As a text, because the error of the client library returns itself as its source.
             Some(source) => error.with_source(source.to_string().lines().collect::<Vec<_>>().join(" ")),

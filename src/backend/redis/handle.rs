@@ -10,6 +10,7 @@ use super::{
     hit,
     leases::{LINGER, UPKEEP},
     local::Local,
+    server::BeginKind,
     topology::on_server,
 };
 use crate::{
@@ -134,15 +135,10 @@ impl Redis {
         self.0.process_state.drain(limit).await;
     }
 
-    pub(super) async fn begin_with(
-        &self,
-        key: &Key,
-        begin: Begin,
-        piggyback: Option<&Piggyback>,
-    ) -> Result<Begun, BackendError> {
+    pub(super) async fn begin_with(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
         let begin = async {
             let near_read = self.0.local.start_near_read(key);
-            let begun = self.0.begin(key, begin, piggyback).await?;
+            let begun = self.0.begin(key, begin, kind).await?;
             if let Begun::Hit(found) | Begun::Stale(found) = &begun {
                 self.0.local.keep_near_copy(key, near_read, Some(found));
             }
@@ -203,7 +199,7 @@ impl Backend for Redis {
     }
 
     fn begin(&self, key: &Key, begin: Begin) -> impl Future<Output = Result<Begun, BackendError>> + Send {
-        self.begin_with(key, begin, None)
+        self.begin_with(key, begin, BeginKind::Plain)
     }
 
     async fn renew(&self, key: &Key, owner: Owner, lease: Duration) -> Result<Renewed, BackendError> {
@@ -286,6 +282,10 @@ impl Extras for Redis {
     fn at_hand(&self, key: &Key) -> Option<AtHand> {
         let Local { near, purges, ledger, .. } = &self.0.local;
         near.as_ref()?.get(key, ledger, || purges.is_outdated(purges.gaps()))
+    }
+
+    fn begin_job<'a>(&'a self, key: &'a Key, begin: Begin) -> Option<Reply<'a, Begun>> {
+        Some(Box::pin(self.begin_with(key, begin, BeginKind::Job)))
     }
 
     fn upkeep_interval(&self) -> Duration {
@@ -392,7 +392,6 @@ impl Extras for Redis {
 
     #[cfg(feature = "idempotency")]
     fn attempt_store(&self) -> Option<Arc<dyn crate::backend::attempts::AttemptStore>> {
-        self.0.process_state.backend_monitor.holds_idempotency_keys();
         Some(Arc::new(self.clone()))
     }
 }

@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use super::data::{known_records::KnownRecords, names::Names, purge_copy::PurgeCopy};
+use super::{
+    data::{known_records::KnownRecords, names::Names, purge_copy::PurgeCopy},
+    used_indexes::UsedIndexes,
+};
 #[cfg(feature = "admin")]
 use crate::monitor::{Fleet, Process};
 use crate::{
@@ -31,6 +34,7 @@ pub(super) struct RedisSettings {
     pub(super) state_retention: Duration,
     pub(super) inline_limit: usize,
     pub(super) breaker_pause: Duration,
+    pub(super) accepts_eviction: bool,
 }
 
 /// The state that the connections to all servers share.
@@ -45,6 +49,7 @@ pub(super) struct Local {
     pub(super) ledger: Arc<Ledger>,
     pub(super) purges: Arc<PurgeCopy>,
     pub(super) awaited: Arc<Awaited>,
+    pub(super) used_indexes: Arc<UsedIndexes>,
     pub(super) near: Option<Arc<NearCache>>,
     #[cfg(feature = "admin")]
     pub(super) process: Arc<Process>,

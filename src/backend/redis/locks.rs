@@ -7,7 +7,7 @@ use redis::{Cmd, Value};
 use super::{
     connection::{
         Connection,
-        reply::{body, number},
+        reply::{body, body_at, number},
     },
     data::{names::hex, record},
     error::Failure,
@@ -95,6 +95,7 @@ impl Server {
         let floor_ttl =
             if single_node { (lease + millis(self.local.settings.state_retention)).to_string() } else { String::new() };
         let lease = lease.to_string();
+        let checks_policy = self.policy.is_due();
         let mut args = vec![
             token.as_bytes(),
             seq.as_bytes(),
@@ -102,9 +103,11 @@ impl Server {
             floor_ttl.as_bytes(),
             ticket.as_bytes(),
             inbox.as_bytes(),
+            if checks_policy { b"1" } else { b"0" },
         ];
         args.extend(metadata.as_deref().map(str::as_bytes));
         let (answer, replicas) = self.on_lock(&script::LOCK_ACQUIRE, key, &args, self.wait(key).as_ref()).await?;
+        self.policy.judge(&answer, checks_policy)?;
         let first = number(&answer, 0)?;
         if let Value::Array(mut values) = answer {
             let metadata = values.pop().and_then(body).map(|bytes| text(&bytes));
@@ -155,15 +158,14 @@ impl Server {
     }
 
     async fn inspect(&self, key: &LockKey) -> Result<Option<StoredLock>, Failure> {
-        let [name, _] = self.local.names.lock(key);
-        let mut lifetime = redis::cmd("PTTL");
-        let mut read = redis::cmd("GET");
-        lifetime.arg(&name);
-        read.arg(&name);
-        // In this order, a new holder in between has more time left than reported, never less.
-        let [left, answer] = self.lock_connection(key).reads([lifetime, read]).await?;
-        let (Value::Int(left @ 0..), Some(bytes)) = (left, body(answer)) else { return Ok(None) };
-        Ok(stored_lock(&bytes, Duration::from_millis(left.unsigned_abs())))
+        let names = self.local.names.lock(key);
+        let keys = names.each_ref().map(String::as_str);
+        let answer = self.lock_connection(key).run(&script::LOCK_INSPECT.call(&keys, &[])).await?;
+        if answer == Value::Nil {
+            return Ok(None);
+        }
+        let left = Duration::from_millis(number(&answer, 0)?);
+        Ok(body_at(answer, 1).and_then(|bytes| stored_lock(&bytes, left)))
     }
 
     async fn on_lock(
@@ -173,10 +175,8 @@ impl Server {
         args: &[&[u8]],
         after: Option<&Cmd>,
     ) -> Result<(Value, Value), Failure> {
-        let [lock, floor] = self.local.names.lock(key);
-        let keys = [&*lock, &*floor];
-        let call = script.call(&keys, args);
-        self.lock_connection(key).run_between(None, &call, after).await
+        let names = self.local.names.lock(key);
+        self.run_lasting(self.lock_connection(key), script, &names.each_ref().map(String::as_str), args, after).await
     }
 
     /// Returns the connection for all operations of a lock, so that an undo never overtakes its acquisition.

@@ -29,6 +29,9 @@ mod head_reads;
 mod hedge;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a record")]
 mod hit;
+mod job_results;
+#[expect(clippy::disallowed_methods, reason = "measures the time since the policy was checked")]
+mod lasting;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a sign of life")]
 mod leases;
 mod local;
@@ -47,8 +50,11 @@ mod retention;
 mod script;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses random keys and owners")]
 mod server;
+mod sweeper;
 mod topology;
 mod transport;
+#[expect(clippy::disallowed_methods, reason = "measures the age of an announcement")]
+mod used_indexes;
 #[expect(clippy::disallowed_methods, reason = "finds the leases that are overdue")]
 mod watchdog;
 

@@ -10,7 +10,7 @@ use super::{
     error::Failure,
     handle::Redis,
     script::{self, Script, ScriptCall},
-    server::Server,
+    server::{BeginKind, Server},
     topology::on_server,
 };
 use crate::{
@@ -37,7 +37,7 @@ impl PermitStore for Redis {
 
 impl ReportCarrier for Redis {
     fn begin<'a>(&'a self, key: &'a Key, begin: Begin, piggyback: &'a Piggyback) -> Sent<'a, Begun> {
-        Box::pin(self.begin_with(key, begin, Some(piggyback)))
+        Box::pin(self.begin_with(key, begin, BeginKind::Reporting(piggyback)))
     }
 
     fn complete<'a>(

@@ -25,13 +25,37 @@ macro_rules! script {
     ($name:ident, FIELDS, $($file:literal),+) => {
         script!(@define $name, FIELDS, $($file),+);
     };
+    // The sweeper sends its scripts with their source.
+    (@short $name:ident, $fields:expr, $file:literal) => {
+        pub(super) static $name: LazyLock<Script> = LazyLock::new(|| {
+            let files = [$fields, include_str!("scripts/lib.lua"), include_str!("scripts/lasting.lua"), include_str!($file)];
+            Script::of_source(without_comments(&files.concat()))
+        });
+    };
     (@define $name:ident, $fields:expr, $($file:literal),+) => {
         pub(super) static $name: LazyLock<Script> =
             LazyLock::new(|| Script::new($fields, &[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
     };
 }
 
-script!(BEGIN, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/superseded.lua", "scripts/begin.lua");
+/// What only a job needs, in a function that other begins do not call.
+const JOB_FUNCTIONS: &str = concat!(
+    "local function job_functions()\n",
+    include_str!("scripts/info.lua"),
+    include_str!("scripts/policy.lua"),
+    include_str!("scripts/lasting.lua"),
+    "return { policy_that_evicts_all = policy_that_evicts_all, remove_ttl = remove_ttl, schedule = schedule }\nend\n"
+);
+
+pub(super) static BEGIN: LazyLock<Script> = LazyLock::new(|| {
+    let shared = concat!(
+        include_str!("scripts/lib.lua"),
+        include_str!("scripts/flight.lua"),
+        include_str!("scripts/variants.lua"),
+        include_str!("scripts/superseded.lua")
+    );
+    Script::new(FIELDS, &[shared, JOB_FUNCTIONS, include_str!("scripts/begin.lua")])
+});
 script!(COMPLETE, FIELDS, "scripts/flight.lua", "scripts/complete.lua");
 script!(ABORT, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
 script!(RENEW, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
@@ -72,7 +96,7 @@ script!(HEDGE, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/he
 script!(OFFER, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
 script!(PERMITS, FIELDS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]
-script!(ATTEMPTS, FIELDS, "scripts/attempts.lua");
+script!(ATTEMPTS, FIELDS, "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua", "scripts/attempts.lua");
 script!(
     CHECK,
     "scripts/info.lua",
@@ -81,7 +105,14 @@ script!(
     "scripts/channels.lua",
     "scripts/check.lua"
 );
-script!(RESTART, "scripts/info.lua", "scripts/purges.lua", "scripts/wide.lua", "scripts/restart.lua");
+script!(
+    RESTART,
+    "scripts/info.lua",
+    "scripts/policy.lua",
+    "scripts/purges.lua",
+    "scripts/wide.lua",
+    "scripts/restart.lua"
+);
 script!(
     PURGE,
     "scripts/info.lua",
@@ -92,10 +123,21 @@ script!(
 );
 script!(PURGES_SINCE, "scripts/info.lua", "scripts/purges.lua", "scripts/purges_since.lua");
 script!(TRIM, "scripts/info.lua", "scripts/purges.lua", "scripts/trim.lua");
-script!(LOCK_ACQUIRE, "scripts/lock.lua", "scripts/lock_acquire.lua");
-script!(LOCK_EXTEND, "scripts/lock.lua", "scripts/lock_extend.lua");
-script!(LOCK_RELEASE, "scripts/lock.lua", "scripts/lock_release.lua");
-script!(LOCK_RAISE, "scripts/lock.lua", "scripts/lock_raise.lua");
+script!(
+    LOCK_ACQUIRE,
+    "scripts/info.lua",
+    "scripts/policy.lua",
+    "scripts/lasting.lua",
+    "scripts/lock.lua",
+    "scripts/lock_acquire.lua"
+);
+script!(LOCK_EXTEND, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_extend.lua");
+script!(LOCK_RELEASE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_release.lua");
+script!(LOCK_RAISE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_raise.lua");
+script!(LOCK_INSPECT, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_inspect.lua");
+script!(@short CLAIM, "", "scripts/claim.lua");
+script!(@short SWEEP, FIELDS, "scripts/sweep.lua");
+script!(@short ANNOUNCE, "", "scripts/announce.lua");
 
 pub(super) static BEGIN_AND_REPORT: LazyLock<Script> = LazyLock::new(|| BEGIN.and_report());
 pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPLETE.and_report());
@@ -106,7 +148,7 @@ pub(super) static PROBE_CHANNELS: LazyLock<String> = LazyLock::new(|| {
     without_comments(concat!(include_str!("scripts/channels.lua"), include_str!("scripts/probe_channels.lua")))
 });
 
-/// Shortens the source of a probe, which is sent again and again.
+/// Shortens the source of a script that is sent again and again.
 fn without_comments(source: &str) -> String {
     source.lines().filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join("\n")
 }

@@ -31,6 +31,7 @@ use super::{
         writes::{expire, writes_in},
     },
     error::Failure,
+    lasting::EvictionPolicy,
     leases::Leases,
     local::Local,
     reports::Reports,
@@ -90,6 +91,7 @@ pub(super) struct Server {
     pub(super) health: Arc<Health>,
     pub(super) leases: Arc<Leases>,
     pub(super) watchdog: Arc<Watchdog>,
+    pub(super) policy: Arc<EvictionPolicy>,
     pub(super) writes: Arc<WriteProbe>,
     pub(super) reads: Arc<BatchedReads>,
     _probe: Arc<AbortOnDropHandle<()>>,
@@ -167,6 +169,7 @@ impl Server {
             health,
             leases,
             watchdog,
+            policy: Arc::new(EvictionPolicy::new(settings.accepts_eviction)),
             writes,
             reads,
             _probe: probe,
@@ -236,28 +239,21 @@ impl Server {
         let mut lifetime = redis::cmd("PTTL");
         lifetime.arg(&name);
         let purges = &self.local.purges;
-        let read_epoch = self.read_epoch(key);
+        let read_state = self.read_epoch(key).unwrap_or_else(|| self.read_copy_fence(key));
         let read = purges.read_with(&name);
         for _ in 0..ATTEMPTS {
             let gaps = purges.gaps();
             // The lifetime is read first: a record that is replaced in between seems older than it is, never younger.
-            let (left, reply, epoch) = match &read_epoch {
-                None => {
-                    let [left, reply] = connection.reads([lifetime.clone(), read.clone()]).await?;
-                    (left, reply, Fence::NONE)
-                }
-                Some(read_epoch) => {
-                    let reads = [lifetime.clone(), read.clone(), read_epoch.clone()];
-                    let [left, reply, epoch] = connection.reads(reads).await?;
-                    (left, reply, epoch_in(epoch))
-                }
-            };
+            let [left, reply, state] = connection.reads([lifetime.clone(), read.clone(), read_state.clone()]).await?;
+            let has_copy = !key.is_variant() && state != Value::Nil;
+            let epoch = if key.is_variant() { epoch_in(state) } else { Fence::NONE };
 
             self.health.check_restart()?;
             let record = purges.record_in(reply, gaps);
-            let Value::Int(left @ 0..) = left else { return Ok(None) };
+            let (Value::Int(left @ 0..), Some(bytes)) = (left, body(record)) else {
+                return if has_copy { Box::pin(self.copy_of_result(key)).await } else { Ok(None) };
+            };
             let left = Duration::from_millis(left.unsigned_abs());
-            let Some(bytes) = body(record) else { return Ok(None) };
             let is_expired = record::is_expired(&bytes);
             let Some(found) = record::decode_even_expired(bytes).and_then(|record| record.of(key)) else {
                 return Ok(None);
@@ -339,6 +335,16 @@ pub(super) struct Verdict {
     pub(super) expired: (Fence, Lifetimes),
 }
 
+/// What a begin is for, beside its flight.
+#[derive(Clone, Copy)]
+pub(super) enum BeginKind<'a> {
+    Plain,
+    /// It carries a report about permits.
+    Reporting(&'a Piggyback),
+    /// Its lease and its result must not be evicted.
+    Job,
+}
+
 /// The script that stores a record.
 enum Storing<'a> {
     Complete(Option<&'a Piggyback>),
@@ -358,7 +364,7 @@ impl Server {
         key: &Key,
         begin: Begin,
         verdict: Verdict,
-        piggyback: Option<&Piggyback>,
+        kind: BeginKind<'_>,
     ) -> Result<Begun, Failure> {
         // Armed before the name of the inbox is read, as `Subscription` requires.
         let watch = self.local.watches.arm(key);
@@ -388,7 +394,9 @@ impl Server {
             let inbox = hex(&self.subscription.inbox().await?.0);
             // A record that cannot be used, such as one of another key, would be found again and again.
             let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
-            let args: [&[u8]; 14] = [
+            let checks_policy = matches!(kind, BeginKind::Job) && self.policy.is_due();
+            let job = [b'0' + u8::from(matches!(kind, BeginKind::Job)) + u8::from(checks_policy)];
+            let args: [&[u8]; 15] = [
                 owner.as_bytes(),
                 inbox.as_bytes(),
                 lease.as_bytes(),
@@ -403,6 +411,7 @@ impl Server {
                 expired.as_bytes(),
                 fresh.as_bytes(),
                 stale.as_bytes(),
+                &job,
             ];
             let zeros = args.iter().rev().take_while(|arg| **arg == b"0").count();
             let args = &args[..args.len() - zeros];
@@ -416,14 +425,22 @@ impl Server {
 
             let sent = Instant::now();
             let gaps = purges.gaps();
-            let (reply, body) = match piggyback.filter(|piggyback| piggyback.reply.get().is_none()) {
-                Some(piggyback) => {
-                    Box::pin(self.run_and_report(&script::BEGIN_AND_REPORT, None, &call, read.as_ref(), piggyback))
-                        .await?
+            // The last attempt finds only a record that it has restored, which a full server may evict before the next command.
+            let read_copy = (attempt == ATTEMPTS).then(|| self.read_copy(key));
+            let after = read_copy.as_ref().or(read.as_ref());
+            let (reply, body) = match kind {
+                BeginKind::Reporting(piggyback) if piggyback.reply.get().is_none() => {
+                    Box::pin(self.run_and_report(&script::BEGIN_AND_REPORT, None, &call, after, piggyback)).await?
                 }
-                None => connection.run_between(None, &call, read.as_ref()).await?,
+                BeginKind::Job => {
+                    let replies = Box::pin(self.run_lasting(connection, &script::BEGIN, &keys, args, after)).await?;
+                    let leads = matches!(replies.0, Value::Int(_)) || matches!(number(&replies.0, 0), Ok(LEAD));
+                    self.policy.judge(&replies.0, checks_policy && leads)?;
+                    replies
+                }
+                BeginKind::Plain | BeginKind::Reporting(_) => connection.run_between(None, &call, after).await?,
             };
-            let body = if read.is_some() { purges.record_in(body, gaps) } else { body };
+            let body = if read.is_some() && read_copy.is_none() { purges.record_in(body, gaps) } else { body };
 
             if let Value::Int(_) = reply {
                 // The usual lead is a bare fence, because an array costs Redis more to convert.
@@ -438,15 +455,15 @@ impl Server {
             }
 
             // The record can be replaced between the script and the read. Its fence shows that.
-            let kind = number(&reply, 0)?;
+            let code = number(&reply, 0)?;
             let found = |seen: SeenRecord| match verdict.expired {
                 (fence, left) if fence == seen.fence => {
                     self.expired(key, body, &seen).map(|found| found.expired_with(left))
                 }
-                _ if kind == EXPIRED => self.expired(key, body, &seen),
+                _ if code == EXPIRED => self.expired(key, body, &seen),
                 _ => self.remember(key, body, &seen, sent),
             };
-            match kind {
+            match code {
                 EXPIRED => {
                     if let Some(mut found) = found(seen(&reply, 1)?) {
                         let now = number(&reply, 3)?;
@@ -841,7 +858,7 @@ impl Server {
                 "redis did not return a record that it had just stored; raise maxmemory if it is evicting",
             )
         };
-        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default(), None).await? else {
+        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default(), BeginKind::Plain).await? else {
             return Err(lost());
         };
 
@@ -850,7 +867,8 @@ impl Server {
             Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: "check".into() };
         self.complete(key, owner, fence, &record, Instant::now(), None).await?;
 
-        let begun = self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), None).await?;
+        let begun =
+            self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), BeginKind::Plain).await?;
         if matches!(begun, Begun::Hit(_)) && self.get(key).await?.is_some() { Ok(()) } else { Err(lost()) }
     }
 }

@@ -12,7 +12,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
     /// the result is stored.
     ///
-    /// The result survives [`purge_all`](Self::purge_all) and eviction from a full [`Memory`](crate::backend::Memory), so that a
+    /// The result survives [`purge_all`](Self::purge_all) and a full backend, so that a
     /// job does not run again. It is removed by [`invalidate`](Self::invalidate), [`put`](Self::put) or a purge of one of its
     /// [tags](Self::tags). The guide describes the rare failures in which [a job can still run twice](crate::docs::locks).
     ///
@@ -22,6 +22,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// cannot be guaranteed: [`StrictError::Refused`] if `work` was not started, and [`StrictError::NotStored`] if it was. Both
     /// contain the reason. A value that cannot be encoded is reported as
     /// [`Uncoordinated::Superseded`](crate::group::Uncoordinated::Superseded).
+    ///
+    /// If Redis may evict any key, a new job is refused with [`Uncoordinated::Evictable`](crate::group::Uncoordinated::Evictable).
     ///
     /// A stored result that cannot be decoded is kept, and the call is refused with
     /// [`Uncoordinated::Undecodable`](crate::group::Uncoordinated::Undecodable). [`run`](Self::run) does not replace such a result

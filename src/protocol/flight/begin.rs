@@ -130,10 +130,10 @@ impl Flight {
                 }
                 self.lead_uncoordinated(now, Uncoordinated::Poisoned);
             }
-            Err(Unanswered { is_undecodable: true, .. }) => {
+            Err(Unanswered { obstacle: Some(obstacle), .. }) => {
                 // A result without a TTL is only for its followers, so later callers must not ask for it.
                 self.followed = Fence::NONE;
-                self.lead_uncoordinated(now, Uncoordinated::Undecodable);
+                self.lead_uncoordinated(now, obstacle);
             }
             Err(Unanswered { may_have_run, .. }) => {
                 if may_have_run {

@@ -70,7 +70,7 @@ fn input(words: &[&str], runner: CallerId, joins: Joins) -> Input {
         "poisoned" => begun(Begun::Poisoned),
         "unanswered" => Input::Begun(
             attempt,
-            Err(Unanswered { may_have_run: has("maybe"), is_refused: has("full"), is_undecodable: false }),
+            Err(Unanswered { may_have_run: has("maybe"), is_refused: has("full"), obstacle: None }),
         ),
         "announced" => Input::Announced { caller: runner, open: has("open") },
         "offered" => Input::Offered(Fence(number)),

@@ -321,6 +321,7 @@ fn members<'a>(entries: impl Iterator<Item = &'a (f64, Word)>, options: &[Word])
     let (width, skipped, most) = match options {
         [] => (1, 0, usize::MAX),
         [scores] if scores == b"WITHSCORES" => (2, 0, usize::MAX),
+        [limit, skipped, most] if limit == b"LIMIT" => (1, parse(skipped), parse(most)),
         [scores, limit, skipped, most] if scores == b"WITHSCORES" && limit == b"LIMIT" => {
             (2, parse(skipped), parse(most))
         }

@@ -40,6 +40,7 @@ struct State {
     clients: BTreeMap<u64, Client>,
     next_client: u64,
     scripts_run: usize,
+    sweeps: Vec<usize>,
 }
 
 /// Dropping it closes the connection.
@@ -59,6 +60,7 @@ impl Server {
             clients: BTreeMap::new(),
             next_client: 0,
             scripts_run: 0,
+            sweeps: Vec::new(),
         })))
     }
 
@@ -106,6 +108,11 @@ impl Server {
     /// Returns the number of `EVALSHA` commands since the last start.
     pub fn scripts_run(&self) -> usize {
         self.state().scripts_run
+    }
+
+    /// Returns the number of keys that each run of `sweep.lua` has checked.
+    pub fn sweeps(&self) -> Vec<usize> {
+        self.state().sweeps.clone()
     }
 
     /// Loses all connections, data and scripts, and refuses new connections until [`restart`](Self::restart).
@@ -207,6 +214,9 @@ impl State {
         let now = self.now();
         let Some(client) = self.clients.get_mut(&id) else { return };
         self.scripts_run += usize::from(command[0] == b"EVALSHA");
+        if command[0] == b"EVAL" && String::from_utf8_lossy(&command[1]).contains("function expiry_of") {
+            self.sweeps.push(parse::<usize>(&command[2]) - 1);
+        }
         self.engine.execute(now, &mut client.channels, command).iter().for_each(|reply| client.send(reply));
         self.publish();
     }

@@ -38,7 +38,7 @@ impl StoredLock {
             let ticket = String::from_utf8(take(text, 17).to_vec()).unwrap();
             let (_inbox, _seq, _lease, _life) = (take(text, 24), number(text, 8), counted(text, 1), counted(text, 1));
             let (token, _metadata) = (counted(text, 4), counted(text, 4));
-            waiters.push((u64::from_str_radix(ticket.strip_prefix(':').unwrap(), 16).unwrap(), token));
+            waiters.push((u64::from_str_radix(ticket.strip_prefix(';').unwrap(), 16).unwrap(), token));
         }
         assert_eq!(waiters.len() as u64, count);
         Self { token, seq, made_floor, metadata: metadata.strip_prefix('=').map(str::to_owned), waiters }

@@ -27,7 +27,7 @@ const READ: usize = 64 * 1024;
 pub struct Traffic {
     /// Round trips: the client sent one or more commands, and the server replied. Concurrent operations can share one.
     pub exchanges: usize,
-    /// The names of all commands, in order. Like `exchanges`, it leaves out handshakes and heartbeats, whose number depends on time.
+    /// The names of all commands, in order. Like `exchanges`, it leaves out handshakes, heartbeats and sweeps, whose number depends on time.
     pub commands: Vec<String>,
     /// Bytes from client to server.
     pub sent: usize,
@@ -368,11 +368,18 @@ fn command(frame: &[u8]) -> String {
     String::from_utf8_lossy(name).trim_end().to_ascii_uppercase()
 }
 
-/// Returns whether a command belongs to the handshake or the heartbeat of a connection.
+/// Returns whether a command belongs to the handshake or the heartbeat of a connection, or to the sweeper.
 fn is_upkeep(name: &str, frame: &[u8]) -> bool {
     let contains = |text: &str| String::from_utf8_lossy(frame).contains(text);
     matches!(name, "PING" | "HELLO")
         || name.starts_with("EVAL") && (contains(":probe:") || contains("restarted from a snapshot"))
+        || name == "EXISTS" && contains("}:x\r")
+        || name == "EVAL" && is_of_sweeper(&String::from_utf8_lossy(frame))
+}
+
+/// Returns whether a text contains one of the sweeper's scripts, which run at any time.
+pub fn is_of_sweeper(text: &str) -> bool {
+    ["local CLAIM", "local GRID", "function expiry_of"].iter().any(|code| text.contains(code))
 }
 
 /// Returns an `EVAL` command with a text of its script replaced, or `None` if the script lacks that text.

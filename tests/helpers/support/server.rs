@@ -19,7 +19,7 @@ use bytes::Bytes;
 use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{PATIENCE, shards::Shards};
+use crate::{PATIENCE, shards::Shards, until};
 
 /// The pattern of the channels that belong to one replica.
 pub const INBOXES: &str = "sf2:*:inbox:????????????????????????";
@@ -208,6 +208,17 @@ impl Server {
         let mut run = redis::cmd(command[0]);
         run.arg(&command[1..]);
         run.query_async(&mut self.short_connection().await).await.expect("the command is accepted")
+    }
+
+    /// Leaves the server no memory for a moment, so that it evicts every key that its policy allows.
+    pub async fn evict_all(&self) {
+        let () = self.run(&["CONFIG", "SET", "maxmemory", "1"]).await;
+        let has_volatile_keys = async || {
+            let keyspace: String = self.run(&["INFO", "keyspace"]).await;
+            keyspace.split(",expires=").skip(1).any(|count| !count.starts_with('0'))
+        };
+        until(false, has_volatile_keys).await;
+        let () = self.run(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
     }
 
     /// Returns how often clients and scripts have called a command, with any subcommand. Its name is in lower case.

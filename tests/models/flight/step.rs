@@ -328,10 +328,9 @@ fn suffer(world: &mut World, setup: &Setup, kind: Fault, number: usize) -> Resul
 fn no_answer(request: &Request, fault: Fault) -> Response {
     let may_have_run = matches!(fault, Fault::Lose | Fault::GiveUp);
     let input = match request.op {
-        Op::Begin { attempt, .. } => Input::Begun(
-            attempt,
-            Err(Unanswered { may_have_run, is_refused: fault == Fault::Full, is_undecodable: false }),
-        ),
+        Op::Begin { attempt, .. } => {
+            Input::Begun(attempt, Err(Unanswered { may_have_run, is_refused: fault == Fault::Full, obstacle: None }))
+        }
         Op::Renew { attempt, asked } => Input::Renewed(attempt, asked, None),
         Op::HandOver { attempt, .. } => Input::Awaited(attempt, None),
         Op::Complete { attempt, .. } => Input::Completed(attempt, None),

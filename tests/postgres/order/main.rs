@@ -1,8 +1,9 @@
 //! The order of layers in `docs/getting-started.md`, with the real `axum-sqlx-tx`, on two replicas under stress.
 
+mod begins;
 mod shop;
 
-use std::{collections::BTreeSet, iter};
+use std::iter;
 
 use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,7 +13,7 @@ use support::{
 };
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
-use self::shop::{COMMITS, INSERTS, Shop, receipts};
+use self::shop::{Answer, COMMITS, INSERTS, Shop, receipts};
 
 const NO_PAGE: Vec<&str> = Vec::new();
 
@@ -38,8 +39,8 @@ async fn hits_need_a_login_and_belong_to_their_user() {
     assert_eq!(ada.as_user("eve").get("/payments").await.status, 401);
 }
 
-/// Clients leave while their payments wait for `lock`, and retry on the other replica. Returns their receipts.
-async fn leave_and_retry(shop: &Shop, lock: &str) -> BTreeSet<i64> {
+/// Clients leave while their payments wait for `lock`, and retry on the other replica. Returns their retries.
+async fn leave_and_retry(shop: &Shop, lock: &str) -> JoinSet<Answer> {
     let hold = shop.hold(lock).await;
     let clients = shop.replicas[0].start_payments(KEYS);
     shop.until_blocked(4).await;
@@ -48,7 +49,7 @@ async fn leave_and_retry(shop: &Shop, lock: &str) -> BTreeSet<i64> {
 
     let retries = shop.replicas[1].start_payments(KEYS);
     hold.release().await;
-    receipts(retries).await
+    retries
 }
 
 /// Fails if a receipt has no row, if a retry books again, or if the list of payments stays outdated.
@@ -56,7 +57,7 @@ async fn leave_and_retry(shop: &Shop, lock: &str) -> BTreeSet<i64> {
 async fn clients_that_leave_and_retry_pay_once() {
     for lock in [INSERTS, COMMITS] {
         let shop = Shop::start("guide").await;
-        assert_eq!(leave_and_retry(&shop, lock).await, shop.rows().await, "{lock}");
+        assert_eq!(receipts(leave_and_retry(&shop, lock).await).await, shop.rows().await, "{lock}");
         assert_eq!(shop.outdated_pages().await, NO_PAGE, "{lock}");
     }
 }
@@ -79,11 +80,14 @@ async fn slow_commits_leave_no_page_outdated() {
     assert_eq!(read_during_commits(&Shop::start("guide").await).await, NO_PAGE);
 }
 
-/// Fails if the first stress above cannot tell a wrong order from the right one, or if a commit outside the layer leaves a page outdated.
+/// Fails if a payment that was rolled back has a receipt, or if a commit outside the layer leaves a page outdated.
 #[tokio::test]
-async fn transaction_outside_loses_payments_but_leaves_no_page_outdated() {
+async fn transaction_outside_gives_no_receipt_without_a_row_and_leaves_no_page_outdated() {
     let shop = Shop::start("released").await;
-    assert_eq!((leave_and_retry(&shop, INSERTS).await.len(), shop.rows().await.len()), (4, 0));
+    for answer in leave_and_retry(&shop, INSERTS).await.join_all().await {
+        assert!(answer.body.contains("outcome-unknown"), "{answer:?}");
+    }
+    assert!(shop.rows().await.is_empty());
 
     let shop = Shop::start("released").await;
     read_during_commits(&shop).await;
@@ -107,6 +111,48 @@ async fn failed_commit_runs_again_only_if_it_was_rolled_back() {
         assert_eq!(([first.status, retry.status], shop.rows().await.len()), (statuses, rows), "{code}");
         assert_eq!(retry.body.contains("outcome-unknown"), rows == 0, "{code}");
     }
+}
+
+/// Fails if a receipt is replayed although its commit has failed, or is not replayed after one that has succeeded.
+#[tokio::test]
+async fn failed_commit_outside_leaves_no_receipt() {
+    let shop = Shop::start("released").await;
+    let pay = |replica: usize, key| shop.replicas[replica].send(Method::POST, "/payments", Some(key));
+    shop.execute("INSERT INTO refusals VALUES ('40001')").await;
+    assert_eq!(pay(0, 1).await.status, 500);
+    shop.execute("DELETE FROM refusals").await;
+    assert!(pay(1, 1).await.body.contains("outcome-unknown"));
+
+    let receipt = pay(0, 2).await.body;
+    assert_eq!(pay(1, 2).await.body, receipt);
+    assert_eq!(Vec::from_iter(shop.rows().await), [receipt.parse::<i64>().unwrap()]);
+}
+
+/// Fails if a connection returns to the pool inside the transaction of a client that has left, so that later writes on it are lost.
+#[tokio::test]
+async fn client_that_leaves_during_begin_loses_no_later_write() {
+    let shop = Shop::start("guide").await;
+    let replica = &shop.replicas[0];
+    shop.begins.stall(true);
+    let client = replica.start_payments([None]);
+    until(1, async || shop.open_transactions().await).await;
+    replica.leave(client).await;
+    shop.begins.stall(false);
+
+    until(0, async || shop.open_transactions().await).await;
+    assert_eq!(receipts(replica.start_payments([None; 10])).await, shop.rows().await);
+}
+
+/// Fails if a retry books again after Redis has evicted all that it can.
+#[tokio::test]
+async fn full_redis_books_no_payment_twice() {
+    let shop = Shop::start("guide").await;
+    let paid = receipts(shop.replicas[0].start_payments(KEYS)).await;
+    shop.server.run::<()>(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]).await;
+    shop.server.evict_all().await;
+
+    assert_eq!(receipts(shop.replicas[1].start_payments(KEYS)).await, paid);
+    assert_eq!(shop.rows().await, paid);
 }
 
 /// Fails if an attempt goes on after its client was told of a failure, or if that failure is replayed.

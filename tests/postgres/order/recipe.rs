@@ -1,10 +1,9 @@
 //! The order of layers in `docs/getting-started.md`.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use axum::{
-    BoxError, Extension, Router,
-    error_handling::HandleErrorLayer,
+    Extension, Router,
     extract::{Request, State},
     http::{StatusCode, request::Parts},
     middleware::{map_request_with_state, map_response},
@@ -15,7 +14,6 @@ use sqlx::{
     error::DatabaseError,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
-use tower::util::MapResultLayer;
 use tower_http::timeout::TimeoutLayer;
 use tower_singleflight::{IdempotencyLayer, Identity, Invalidation, SingleflightLayer, backend::Redis};
 
@@ -55,9 +53,7 @@ pub fn stack(routes: Router<TxState>, pool: PgPool, cache: SingleflightLayer, id
         TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, CLIENT_TIMEOUT),
         map_request_with_state(pool, login),
         cache.key(|key| key.part("login")),
-        HandleErrorLayer::new(async |_: BoxError| StatusCode::INTERNAL_SERVER_ERROR),
         idempotency,
-        MapResultLayer::new(fail_if_unconfirmed),
         transaction,
         map_response(mark_rolled_back),
         TimeoutLayer::with_status_code(StatusCode::GATEWAY_TIMEOUT, HANDLER_TIMEOUT),
@@ -107,16 +103,8 @@ impl IntoResponse for CommitError {
             // A serialization failure or a deadlock, and a deferred constraint.
             "40001" | "40P01" => (StatusCode::SERVICE_UNAVAILABLE, Extension(RolledBack)).into_response(),
             _ if code.starts_with("23") => (StatusCode::UNPROCESSABLE_ENTITY, Extension(RolledBack)).into_response(),
+            // Any other commit may have succeeded, so its outcome is unknown.
             _ => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         }
     }
-}
-
-/// Any other commit may have succeeded. A 500 would be replayed, whereas an `Err` leaves the outcome for you to resolve.
-fn fail_if_unconfirmed(result: Result<Response, Infallible>) -> Result<Response, BoxError> {
-    let response = result?;
-    if response.status().is_server_error() && response.extensions().get::<RolledBack>().is_none() {
-        return Err("the commit was not confirmed".into());
-    }
-    Ok(response)
 }

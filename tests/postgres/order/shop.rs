@@ -12,6 +12,8 @@ use tokio::{
     task::JoinSet,
 };
 
+use crate::begins::Begins;
+
 /// A deferred trigger runs within the commit. It waits while a test holds the advisory lock, and fails while `refusals` has a row.
 const SCHEMA: &str = "
     CREATE TABLE sessions AS SELECT name, name || '-token' AS token FROM unnest(ARRAY['ada', 'bob']) AS name;
@@ -42,7 +44,8 @@ pub struct Shop {
     admin: PgPool,
     log: NamedTempFile,
     postgres: Postgres,
-    _redis: Server,
+    pub server: Server,
+    pub begins: Begins,
 }
 
 /// A client of one replica.
@@ -78,11 +81,13 @@ impl Shop {
         let admin = PgPool::connect(&postgres.url).await.unwrap();
         raw_sql(SCHEMA).execute(&admin).await.unwrap();
 
+        let begins = Begins::start(postgres.port).await;
+        let url = postgres.url.replace(&format!(":{}", postgres.port), &format!(":{}", begins.port));
         let log = NamedTempFile::new().unwrap();
         let mut processes = Vec::new();
         let mut start = async || {
             let mut process = Command::new(env!("CARGO_BIN_EXE_order-replica"))
-                .args(["--order", order, "--redis", &redis.url(), "--postgres", &postgres.url])
+                .args(["--order", order, "--redis", &redis.url(), "--postgres", &url])
                 .stdout(Stdio::piped())
                 .stderr(fs::File::options().append(true).open(&log).unwrap())
                 .kill_on_drop(true)
@@ -95,7 +100,7 @@ impl Shop {
         };
         let replicas = [start().await, start().await];
 
-        let shop = Self { processes, replicas, redis, admin, log, postgres, _redis: server };
+        let shop = Self { processes, replicas, redis, admin, log, postgres, server, begins };
         assert_eq!(shop.outdated_pages().await, [""; 0]);
         shop
     }
@@ -114,6 +119,11 @@ impl Shop {
     pub async fn until_blocked(&self, queries: i64) {
         let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
         until(queries, async || query_scalar(sql).fetch_one(&self.admin).await.unwrap()).await;
+    }
+
+    pub async fn open_transactions(&self) -> i64 {
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE state = 'idle in transaction'";
+        query_scalar(sql).fetch_one(&self.admin).await.unwrap()
     }
 
     pub async fn rows(&self) -> BTreeSet<i64> {

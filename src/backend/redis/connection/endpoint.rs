@@ -222,7 +222,7 @@ impl Endpoint {
         if has_purged {
             self.events.monitor.restarted(address);
         }
-        if !matches!(&*policy, "" | "noeviction") {
+        if !policy.is_empty() {
             self.events.monitor.evicts(address, &policy);
         }
         self.events.purge_source.meet(&id);

@@ -8,7 +8,7 @@ use crate::{
     backend::{
         BackendError, ErrorKind,
         lock::LockKey,
-        redis::topology::slot::{Slot, slot_of},
+        redis::topology::slot::{Slot, hash_tag, slot_of, tag_in},
         transport::Address,
     },
     key::Key,
@@ -30,6 +30,7 @@ pub(crate) struct Names {
     base: String,
     channel: String,
     purges: [String; 2],
+    index: String,
     /// Channels belong to the whole server, so messages to all replicas contain this.
     database: i64,
     is_cluster: bool,
@@ -55,7 +56,8 @@ impl Names {
             let channel = format!("{base}inbox:");
             // In one cluster slot, which is another one for each application.
             let purges = ["p", "q"].map(|kind| format!("{base}{{{application}}}:{kind}"));
-            return Ok(Self { base, channel, purges, database, is_cluster });
+            let index = format!("{base}{{{application}}}:x");
+            return Ok(Self { base, channel, purges, index, database, is_cluster });
         };
 
         let message = format!("the application name {application:?} {problem}; choose a name like \"shop\"");
@@ -109,9 +111,9 @@ impl Names {
         self.of(key, ":i", 0)
     }
 
-    /// Returns the names of a lock and of its fence floor. The second is never the name of a lock, because those end with a brace.
-    pub(crate) fn lock(&self, key: &LockKey) -> [String; 2] {
-        let names = |tag: &str| ["", ":f"].map(|kind| [&self.base, tag, &*key.name, kind].concat());
+    /// Returns the names of a lock, of its minimum fence and of its copy. Only the name of a lock ends with a brace.
+    pub(crate) fn lock(&self, key: &LockKey) -> [String; 3] {
+        let names = |tag: &str| ["", ":f", ":c"].map(|kind| [&self.base, tag, &*key.name, kind].concat());
         let usual = names("");
         // With empty braces, a cluster hashes each whole name, and refuses a script with both. No replica can hold such a lock under
         // its usual name, so another one gives it no second holder.
@@ -119,6 +121,24 @@ impl Names {
             return names(&format!("{{{}}}", key.key.digest()));
         }
         usual
+    }
+
+    /// Returns the name of the minimum fence that belongs to a lasting key, if that is the copy of a lock.
+    pub(crate) fn min_fence_of(lasting: &str) -> Option<String> {
+        lasting.strip_suffix(":c").map(|lock| format!("{lock}:f"))
+    }
+
+    /// Returns the name of the application's index of lasting keys.
+    pub(crate) fn index(&self) -> &str {
+        &self.index
+    }
+
+    /// Returns the name of the index for a key whose scripts cannot reach the common one.
+    ///
+    /// All keys of a cluster's slot share one. A proxy may hash in another way, so there only the same tag is known to be in the same slot.
+    pub(crate) fn index_beside(&self, key: &str) -> String {
+        let tag = if self.is_cluster { &tag_in(slot_of(key)) } else { hash_tag(key) };
+        format!("{}{{{tag}}}:y", self.base)
     }
 
     /// Returns the name of a key that never exists, in one of these slots.
@@ -244,7 +264,9 @@ mod tests {
         assert_eq!(names.family(&variant), Some(names.state(&key)));
         assert_eq!(names.inbox(Inbox([1; 12])), format!("sf2:shop:inbox:{}", "01".repeat(12)));
         let lock = LockKey { name: "lock:{a b}".into(), key, min_replicas: 0, timeout: Duration::ZERO };
-        assert_eq!(names.lock(&lock), ["sf2:shop:lock:{a b}", "sf2:shop:lock:{a b}:f"]);
+        assert_eq!(names.lock(&lock), ["sf2:shop:lock:{a b}", "sf2:shop:lock:{a b}:f", "sf2:shop:lock:{a b}:c"]);
+        assert_eq!([names.index(), &names.index_beside("{a b}:c")], ["sf2:shop:{shop}:x", "sf2:shop:{a b}:y"]);
+        assert_eq!(Names::new("shop", 0, true).unwrap().index_beside("{@ABC}:c"), "sf2:shop:{@ABC}:y");
         let lock = LockKey { name: "lock:{}a}".into(), ..lock };
         assert_eq!(names.lock(&lock)[0], "sf2:shop:lock:{}a}", "a lock must keep its name on a single server");
         assert_eq!(names.purges(), &["sf2:shop:{shop}:p", "sf2:shop:{shop}:q"]);

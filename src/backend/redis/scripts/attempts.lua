@@ -11,21 +11,30 @@ local inbox = ARGV[6]
 local channel_prefix = ARGV[7]
 local digest = ARGV[8]
 local multipart_hash = ARGV[9] -- the hash of the request without its multipart boundary, or empty
-local response = ARGV[10]      -- nil if there is none
+local checks_policy = ARGV[10] == '1'
+local response = ARGV[11]      -- nil if there is none
 
 -- A reply is a list of one of these codes and its values.
 local UNUSED = 0
-local OWNED = 1     -- fence, 1 if it is a rerun
+local OWNED = 1     -- fence, 1 if it is a rerun, 1 if the key was unused
 local RUNNING = 2
 local COMPLETED = 3 -- response
 local UNKNOWN = 4   -- fence
 local MISMATCH = 5
+-- A new key that the eviction policy rules out receives the name of that policy instead.
+
+local now = server_time()
+local expires_at = tonumber(read_or_reset('HGET', entry_key, EXPIRES_AT))
+-- Only a replica of version 0.1 sets a TTL.
+local has_ttl = redis.call('PTTL', entry_key) >= 0
+if expires_at and expires_at <= now and not has_ttl then
+  redis.call('UNLINK', entry_key)
+end
 
 local stored_hash, stored_response, stored_owner, deadline, fence, is_rerun, followers, withdrawn, stored_multipart =
-  unpack(read_or_reset('HMGET', entry_key,
+  unpack(redis.call('HMGET', entry_key,
     REQUEST_HASH, RESPONSE, OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH))
 fence, followers, withdrawn = tonumber(fence or 0), followers or '', withdrawn or ''
-local now = server_time()
 
 -- A retry that differs only in its multipart boundary is the same request. MULTIPART_HASH begins with the hash of its
 -- own request, so one that an earlier request has left in the entry matches nothing.
@@ -50,6 +59,17 @@ end
 local status = reply[1]
 local has_withdrawn = owner ~= '' and string.find(withdrawn, owner, 1, true)
 
+-- Keeps the entry for `time` ms. A used entry with a TTL stays that way, because `remove_ttl` may lose it.
+local function keep(time)
+  if has_ttl and status ~= UNUSED then
+    return redis.call('PEXPIRE', entry_key, digits(time))
+  elseif has_ttl then
+    remove_ttl(entry_key)
+  end
+  redis.call('HSET', entry_key, EXPIRES_AT, digits(now + time * 1000))
+  schedule(entry_key, now + time * 1000)
+end
+
 local function mark_used(hash)
   redis.call('HSET', entry_key, REQUEST_HASH, hash)
   if status == UNUSED and multipart_hash ~= '' then
@@ -59,7 +79,7 @@ end
 
 local function mark_unused()
   redis.call('HDEL', entry_key, REQUEST_HASH, MULTIPART_HASH, OWNER, DEADLINE, RERUN)
-  redis.call('PEXPIRE', entry_key, '60000')
+  keep(60000)
 end
 
 -- Ends the lease, and keeps the key used, with or without a response.
@@ -70,7 +90,7 @@ local function store_outcome(hash)
   if response then
     redis.call('HSET', entry_key, RESPONSE, response)
   end
-  redis.call('PEXPIRE', entry_key, retention)
+  keep(tonumber(retention))
 end
 
 if operation == 'begin' or operation == 'rerun' then
@@ -84,6 +104,10 @@ if operation == 'begin' or operation == 'rerun' then
   if has_withdrawn or not may_run then
     return reply
   end
+  local policy = checks_policy and status == UNUSED and policy_that_evicts_all()
+  if policy then
+    return policy
+  end
 
   if status == OWNED then
     -- Only a renewal begins with a write that needs no memory, so a full server renews leases but refuses new keys.
@@ -96,8 +120,8 @@ if operation == 'begin' or operation == 'rerun' then
   if status == UNKNOWN then
     redis.call('HSET', entry_key, RERUN, '1')
   end
-  redis.call('PEXPIRE', entry_key, digits(math.ceil(lease / 1000) + retention))
-  return { OWNED, fence, (is_rerun or status == UNKNOWN) and 1 or 0 }
+  keep(math.ceil(lease / 1000) + retention)
+  return { OWNED, fence, (is_rerun or status == UNKNOWN) and 1 or 0, status == UNUSED and 1 or 0 }
 end
 
 if operation == 'resolve' then

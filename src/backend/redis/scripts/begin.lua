@@ -1,4 +1,6 @@
 -- Returns a usable record, starts a flight, or joins the current one.
+--
+-- For a job, the third key is an index, and `job_functions` returns the functions of lasting.lua and policy.lua.
 
 -- Every miss runs this script, and locals are faster to read than globals.
 local KEYS, ARGV = KEYS, ARGV
@@ -20,6 +22,7 @@ local ignores_record = ARGV[11] == '1' -- the caller cannot use the record: it h
 local expired_fence = ARGV[12]   -- of a record that a write has expired
 local shortened_fresh = ARGV[13] -- the fresh time of that record (ms)
 local shortened_stale = ARGV[14] -- its stale window (ms)
+local job = ARGV[15]             -- '1' for a job, or '2' if the eviction policy must be checked for it too
 
 -- Most misses find neither a record nor a state, except that of a primary key whose other variants this replica has asked
 -- for. They take the lease as the end of this script does, but with fewer commands, and before any function is defined.
@@ -61,15 +64,43 @@ local STALE = 4       -- fence, age. Another replica refreshes the record.
 local UNCACHEABLE = 5 -- rest of the uncacheable period (us)
 local POISONED = 6    -- no values. Too many leaders have failed or died.
 local EXPIRED = 7     -- fence, age, now (us), {LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS}. Nothing was changed.
+-- A job that the eviction policy rules out receives the name of that policy instead.
 
 -- The same values as in the model. The times are in microseconds.
 local HEDGE_AFTER, RETRY_WITHIN, POISONED_AFTER = 750000, 1000000, 3
 
 retention, last_purge, followed_fence = tonumber(retention), tonumber(last_purge or 0), tonumber(followed_fence or 0)
 
+local for_job = job and job_functions()
+primary_key = not job and primary_key or nil
+
 local now = server_time()
 local epoch, variant_fence, removed_up_to, last_writes = read_variant_epoch(primary_key)
 local record = read_record_header(record_key)
+
+-- `HGETALL` is faster than `HMGET` here, because most keys have no state.
+local function read_whole_state()
+  local fields, state = read_or_reset('HGETALL', state_key), {}
+  for index = 1, #fields, 2 do
+    state[fields[index]] = fields[index + 1]
+  end
+
+  local expires_at = tonumber(state[EXPIRES_AT])
+  if expires_at and expires_at <= now and redis.call('PTTL', state_key) == -1 then
+    redis.call('UNLINK', state_key)
+    return {}
+  end
+  return state
+end
+
+-- The result of a job comes back from its copy if it was evicted.
+local state = (not record or ignores_record) and read_whole_state()
+if state and state[RESULT] and state[RESULT_FENCE] == state[FENCE] and state[RESULT_UNTIL] - now >= 1000 then
+  -- A full server accepts this first write, and then all others.
+  redis.call('UNLINK', record_key)
+  redis.call('SET', record_key, state[RESULT], 'PX', digits(math.floor((state[RESULT_UNTIL] - now) / 1000)))
+  record, ignores_record = read_record_header(record_key), false
+end
 
 local is_purged = record and record.fence == tonumber(purged_fence)
 if record and not is_purged and record.fence < last_purge then
@@ -106,12 +137,8 @@ if is_usable then
 end
 local can_serve_stale = is_usable and record.age < record.fresh + record.stale
 
--- `HGETALL` is faster than `HMGET` here, because most keys have no state.
-local fields, state = read_or_reset('HGETALL', state_key), {}
-for index = 1, #fields, 2 do
-  state[fields[index]] = fields[index + 1]
-end
-local is_new_state = #fields == 0
+state = state or read_whole_state()
+local is_new_state = next(state) == nil
 last_writes = last_writes or state[LAST_WRITES]
 
 -- Even the fence of an unusable record counts, because the record that replaces it must have a greater fence.
@@ -132,6 +159,12 @@ local function lead_reply()
     last_writes or nil,
   }
   return reply, not can_serve_stale
+end
+
+local may_lead = not state[OWNER] or tonumber(state[DEADLINE] or 0) <= now
+local policy = job == '2' and may_lead and for_job.policy_that_evicts_all()
+if policy then
+  return policy
 end
 
 if state[FENCE] then
@@ -258,7 +291,20 @@ redis.call('HSET', state_key, FENCE, digits(fence), OWNER, owner, LEADER_INBOX, 
   DEADLINE, digits(deadline), LEASE_LENGTH, lease)
 
 local expires_at = math.max(deadline, now + (record and record.left or 0)) + retention
-extend_ttl(state_key, now, expires_at, is_new_state)
+if job then
+  local ttl = redis.call('PTTL', state_key)
+  if ttl >= 0 then
+    for_job.remove_ttl(state_key)
+  end
+  expires_at = math.max(expires_at, ttl >= 0 and now + ttl * 1000 or tonumber(state[EXPIRES_AT]) or 0)
+  redis.call('HSET', state_key, EXPIRES_AT, digits(expires_at))
+  for_job.schedule(state_key, expires_at)
+else
+  extend_ttl(state_key, now, expires_at, is_new_state)
+end
+if is_usable and state[RESULT] and state[RESULT_FENCE] == state[FENCE] then
+  redis.call('HSET', state_key, RESULT_FENCE, digits(fence))
+end
 if primary_key then
   store_variant_fence(primary_key, epoch, fence)
   register_variant_inbox(primary_key, inbox)

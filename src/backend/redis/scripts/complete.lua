@@ -23,12 +23,13 @@ local UPLOAD_MISSING = 2
 local STORED_BEFORE = 3
 local AWAITED = 4 -- a replica waits for the large record that was not uploaded
 
-local state = redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS)
-local last_fence, leader, completed_by, followers = state[1], state[2], state[3], state[4]
+local state = redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS, EXPIRES_AT)
+local last_fence, leader, completed_by, followers, is_job = state[1], state[2], state[3], state[4], state[5]
 
 -- Most results are small, and have no follower on another replica. They are stored as the end of this script does, but
 -- before any function is defined.
 local is_plain = last_fence == fence and leader == owner and completed_by ~= owner and not followers and small_record
+  and not is_job
 if is_plain and primary_key then
   is_plain = fence + 0 > (tonumber(redis.pcall('HGET', primary_key, VARIANT_EPOCH)) or math.huge)
 end
@@ -113,6 +114,11 @@ end
 redis.call('HSET', state_key, COMPLETED_BY, owner)
 redis.call('HDEL', state_key,
   OWNER, LEADER_INBOX, FOLLOWERS, UNSHARED, UNCACHEABLE_UNTIL, FAILURES, DEAD_LEADERS, STREAM_HEAD)
+if is_job then
+  local record, expires_at = redis.call('GET', record_key), now + (total - age) * 1000
+  redis.call('HSET', state_key, RESULT, record or '', RESULT_UNTIL, digits(expires_at), RESULT_FENCE, fence)
+  extend_ttl(state_key, now, expires_at)
+end
 if primary_key then
   -- The record of a variant needs the epoch as long as it lives.
   extend_ttl(primary_key, now, now + total * 1000)

@@ -31,7 +31,13 @@ local UNKNOWN_SPANS = 'e4'     -- the spans of the writes of unknown outcome, in
 local EXPIRY_EPOCH = 'y'       -- the epoch that the last expiry has set
 local REMOVAL_EPOCH = 'h'      -- the epoch of the last removal before that expiry
 
--- The entry of an idempotency key. It also has FENCE, OWNER, DEADLINE and FOLLOWERS.
+-- The state of a job is a lasting key: see lasting.lua. It has a copy of the record, which a full server may evict.
+local EXPIRES_AT = 'z'         -- the expiry of a lasting hash (us); without effect once the hash has a TTL
+local RESULT = 'a'             -- the record
+local RESULT_UNTIL = 'at'      -- its expiry (us)
+local RESULT_FENCE = 'af'      -- the copy is valid while FENCE has this value, which each invalidation changes
+
+-- The entry of an idempotency key. It also has FENCE, OWNER, DEADLINE, FOLLOWERS and EXPIRES_AT.
 local REQUEST_HASH = 'r'       -- the hash of the request, which marks the key as used
 local MULTIPART_HASH = 'm'     -- REQUEST_HASH, followed by the hash of the request without its multipart boundary
 local RESPONSE = 'b'           -- the stored response

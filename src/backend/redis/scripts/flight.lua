@@ -41,7 +41,11 @@ end
 -- Extends the lifetime of a state to `expires_at`, and never shortens it. A new state has no lifetime to compare with.
 local function extend_ttl(state_key, now, expires_at, is_new)
   local ttl = math.ceil((expires_at - now) / 1000)
-  if is_new or redis.call('PTTL', state_key) < ttl then
+  local left = is_new and 0 or redis.call('PTTL', state_key)
+  local lasts_until = left == -1 and tonumber(redis.call('HGET', state_key, EXPIRES_AT))
+  if lasts_until then
+    redis.call('HSET', state_key, EXPIRES_AT, digits(math.max(lasts_until, expires_at)))
+  elseif is_new or left < ttl then
     redis.call('PEXPIRE', state_key, digits(ttl))
   end
 end

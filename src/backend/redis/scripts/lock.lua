@@ -1,4 +1,4 @@
--- Shared by the lock scripts: inserted between lib.lua and each of them.
+-- Shared by the lock scripts: inserted between lasting.lua and each of them.
 --
 -- A lock is one string, which expires with its lease. One string needs fewer commands than a hash. Its format:
 --   4   'sfl' and the version of this format
@@ -9,7 +9,7 @@
 --   4+  token of the holder
 --   4+  metadata of the holder
 -- Then the queue, in FIFO order. Each waiting caller has the values of its request:
---   17  a colon and the ticket, in digits
+--   17  a semicolon, or a colon if the caller's version is 0.1, and the ticket, in digits
 --   24  inbox, in digits
 --   8   number of the request
 --   1+  length of the lease in ms, in digits
@@ -22,6 +22,17 @@
 -- The minimum fence is a second string of 8 bytes: the greatest fence that this node remembers. It outlives the lock,
 -- and every later fence is greater. Numbers are binary where possible, because formatting a number takes as long as a
 -- command.
+--
+-- A full server may evict the lock, which needs its TTL because version 0.1 overwrites a lock without one. So it has a
+-- copy, a lasting key from which any script here restores it:
+--   8   end of the lease (us)
+--   8   expiry of the minimum fence (us), or 0 if the copy is not sealed
+-- Then the lock without its queue.
+--
+-- Version 0.1 releases a lock without removing its copy, but sets the TTL of the minimum fence whenever it gets a lock.
+-- So that key is the seal: it has no TTL while the copy is valid.
+
+local lock_key, min_fence_key, copy_key = KEYS[1], KEYS[2], KEYS[3]
 
 -- The same values as in the model.
 local MAX_WAITERS, TAKEOVER_SEQ_JUMP = 1024, 2 ^ 32
@@ -51,25 +62,60 @@ local function parse_min_fence(text)
   return fence and fence >= 1 and fence <= 2 ^ 52 and fence or nil
 end
 
+local now = server_time()
+local stored = redis.call('MGET', lock_key, min_fence_key, copy_key)
+local copied_until, sealed_until, copy = 0, 0, stored[3] and string.sub(stored[3], 17)
+if copy and string.sub(copy, 1, 4) == MAGIC then
+  copied_until, sealed_until = struct.unpack('>I8I8', stored[3])
+end
+
 -- Returns the lock and the minimum fence. Either can be nil.
-local function read_lock_and_min_fence(lock_key, min_fence_key)
-  local stored = redis.call('MGET', lock_key, min_fence_key)
-  return parse_lock(stored[1]), parse_min_fence(stored[2])
+local function read_lock()
+  local text, lease_left = stored[1], math.floor((copied_until - now) / 1000)
+  if not text and lease_left > 0 and (sealed_until == 0 or redis.call('PTTL', min_fence_key) == -1) then
+    text = copy
+    -- A full server accepts this first write, and then all others.
+    redis.call('UNLINK', lock_key)
+    redis.call('SET', lock_key, text, 'PX', digits(lease_left))
+  end
+  return parse_lock(text), parse_min_fence(stored[2])
+end
+
+local function header_of(lock, waiters)
+  local token, metadata = lock.token, lock.metadata
+  return struct.pack(HEADER_FORMAT,
+    MAGIC, lock.seq, lock.fence, lock.made_min_fence, waiters, #token, token, #metadata, metadata)
 end
 
 -- Writes the whole lock. The other arguments are options of `SET`. Redis hashes every byte of a string that Lua
 -- creates, so callers avoid this function where the queue may be long.
-local function write_lock(key, lock, queue, ...)
-  local token, metadata = lock.token, lock.metadata
-  local header = struct.pack(HEADER_FORMAT,
-    MAGIC, lock.seq, lock.fence, lock.made_min_fence, lock.waiters, #token, token, #metadata, metadata)
-  redis.call('SET', key, header .. queue, ...)
+local function write_lock(lock, queue, ...)
+  redis.call('SET', lock_key, header_of(lock, lock.waiters) .. queue, ...)
 end
 
--- Returns the position of a ticket in the queue, or nil. A token or metadata contains a colon with the same 64 random
--- bits only if its author has guessed them.
+-- Lets the minimum fence expire by its TTL again.
+local function unseal()
+  if stored[2] then
+    restore_ttl(min_fence_key, math.ceil((sealed_until - now) / 1000))
+  end
+end
+
+-- Copies a lock whose lease ends in `lease_left` ms. With a `min_fence`, it stores that as the seal, for `ttl` ms.
+local function write_copy(lock, lease_left, min_fence, ttl)
+  if min_fence then
+    redis.call('SET', min_fence_key, struct.pack('>I8', min_fence))
+  else
+    unseal()
+  end
+  local ends_at = now + lease_left * 1000
+  redis.call('SET', copy_key, struct.pack('>I8I8', ends_at, min_fence and now + ttl * 1000 or 0) .. header_of(lock, 0))
+  schedule(copy_key, ends_at)
+end
+
+-- Returns the position of a ticket in the queue, or nil. A token or metadata contains a semicolon with the same 64
+-- random bits only if its author has guessed them.
 local function find_waiter(lock, ticket)
-  return lock and ticket ~= '' and string.find(lock.text, ':' .. ticket, lock.queue_start, true)
+  return lock and ticket ~= '' and string.find(lock.text, ';' .. ticket, lock.queue_start, true)
 end
 
 -- Returns the request number of the waiting caller at this position, and the position of the next caller.
@@ -85,21 +131,16 @@ local function remove_waiter(lock, position)
   return string.sub(lock.text, lock.queue_start, position - 1) .. string.sub(lock.text, next_position)
 end
 
--- Raises the minimum fence to `fence`, unless it is higher. It expires after `ttl` ms.
-local function raise_min_fence(key, min_fence, fence, ttl)
-  redis.call('SET', key, struct.pack('>I8', math.max(min_fence or 0, fence)), 'PX', ttl)
-end
-
 -- Overwrites a number in a lock, whose lease then ends in `lease_left` ms.
 --
 -- A full server accepts `SETRANGE` only after another write, and that write must keep the key. `PEXPIRE` deletes the
 -- key if its time passes during the command, and `SETRANGE` would then create a lock that never expires. So a short
 -- lease is set last.
-local function overwrite_number(key, offset, number, lease_left)
+local function overwrite_number(offset, number, lease_left)
   local is_short = tonumber(lease_left) < 1000
-  redis.call('PEXPIRE', key, is_short and 1000 or lease_left)
-  redis.call('SETRANGE', key, offset, struct.pack('>I8', number))
+  redis.call('PEXPIRE', lock_key, is_short and 1000 or lease_left)
+  redis.call('SETRANGE', lock_key, offset, struct.pack('>I8', number))
   if is_short then
-    redis.call('PEXPIRE', key, lease_left)
+    redis.call('PEXPIRE', lock_key, lease_left)
   end
 end

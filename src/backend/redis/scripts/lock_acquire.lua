@@ -1,8 +1,7 @@
 -- Takes a lock, or queues the caller.
 --
 -- Returns the fence if the lock is granted, and {rest of the lease (ms), metadata if any} if it is taken.
-
-local lock_key, min_fence_key = KEYS[1], KEYS[2]
+-- If the eviction policy rules locks out, it returns the name of that policy.
 
 local token = ARGV[1]
 local seq = tonumber(ARGV[2]) -- the number of the request
@@ -10,9 +9,15 @@ local lease = ARGV[3]         -- ms
 local min_fence_ttl = ARGV[4] -- ms, or empty if the lock has several nodes
 local ticket = ARGV[5]        -- empty if the caller does not wait
 local inbox = ARGV[6]         -- empty if the caller does not wait
-local metadata = ARGV[7] and '=' .. ARGV[7] or ''
+local checks_policy = ARGV[7] == '1'
+local metadata = ARGV[8] and '=' .. ARGV[8] or ''
 
-local lock, min_fence = read_lock_and_min_fence(lock_key, min_fence_key)
+local policy = checks_policy and policy_that_evicts_all()
+if policy then
+  return policy
+end
+
+local lock, min_fence = read_lock()
 local position = find_waiter(lock, ticket)
 
 local is_taken = lock and (lock.token ~= token or lock.seq > seq)
@@ -23,7 +28,7 @@ if is_taken then
     -- queued, because it is refused only for a delayed request.
     if ticket ~= '' and lock.token ~= token then
       local waiter = struct.pack(WAITER_FORMAT,
-        ':' .. ticket, inbox, seq, #lease, lease, #min_fence_ttl, min_fence_ttl, #token, token, #metadata, metadata)
+        ';' .. ticket, inbox, seq, #lease, lease, #min_fence_ttl, min_fence_ttl, #token, token, #metadata, metadata)
       if position then
         -- The caller is already queued. It keeps its place, and the newer of its two requests counts.
         local queued_seq, next_position = waiter_at(lock, position)
@@ -31,7 +36,7 @@ if is_taken then
           redis.call('SETRANGE', lock_key, position - 1, waiter)
         elseif queued_seq <= seq then
           local before = string.sub(lock.text, lock.queue_start, position - 1)
-          write_lock(lock_key, lock, before .. waiter .. string.sub(lock.text, next_position), 'KEEPTTL')
+          write_lock(lock, before .. waiter .. string.sub(lock.text, next_position), 'KEEPTTL')
         end
       elseif lock.waiters < MAX_WAITERS then
         redis.call('SETRANGE', lock_key, #lock.text, waiter)
@@ -48,7 +53,7 @@ end
 local queue = position and remove_waiter(lock, position) or lock and string.sub(lock.text, lock.queue_start) or ''
 if not lock then
   -- The clock counts as well, because a server that was restarted may have lost its latest minimum fence.
-  local fence = math.max(server_time(), (min_fence or 0) + 1)
+  local fence = math.max(now, (min_fence or 0) + 1)
   lock = { fence = fence, made_min_fence = min_fence and 0 or 1, waiters = 0 }
 elseif lock.seq ~= seq then
   -- The holder may have used an earlier grant, so an undo of this attempt must keep the minimum fence.
@@ -56,8 +61,6 @@ elseif lock.seq ~= seq then
 end
 
 lock.token, lock.seq, lock.metadata = token, seq, metadata
-write_lock(lock_key, lock, queue, 'PX', lease)
-if min_fence_ttl ~= '' then
-  raise_min_fence(min_fence_key, min_fence, lock.fence, min_fence_ttl)
-end
+write_lock(lock, queue, 'PX', lease)
+write_copy(lock, lease, min_fence_ttl ~= '' and math.max(min_fence or 0, lock.fence), min_fence_ttl)
 return math.floor(lock.fence)

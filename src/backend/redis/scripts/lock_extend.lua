@@ -1,7 +1,5 @@
 -- Restarts the lease of a lock.
 
-local lock_key, min_fence_key = KEYS[1], KEYS[2]
-
 local token = ARGV[1]
 local request_seq = tonumber(ARGV[2]) -- the number of the request, or empty if another process takes over the token
 local lease = ARGV[3]                 -- ms
@@ -12,7 +10,7 @@ local HELD = 1  -- fence, number of the last request
 local FREE = 2  -- no values
 local TAKEN = 3 -- no values. Another token holds the lock.
 
-local lock, min_fence = read_lock_and_min_fence(lock_key, min_fence_key)
+local lock, min_fence = read_lock()
 if not lock or lock.token ~= token then
   return { lock and TAKEN or FREE }
 end
@@ -22,12 +20,10 @@ local seq = request_seq or lock.seq + TAKEOVER_SEQ_JUMP
 local lease_left = lease
 if seq >= lock.seq then
   lock.seq = seq
-  overwrite_number(lock_key, SEQ_OFFSET, seq, lease_left)
+  overwrite_number(SEQ_OFFSET, seq, lease_left)
 else
   lease_left = redis.call('PTTL', lock_key)
 end
 
-if min_fence and min_fence >= lock.fence then
-  raise_min_fence(min_fence_key, min_fence, lock.fence, lease_left + retention)
-end
+write_copy(lock, lease_left, min_fence and min_fence >= lock.fence and min_fence, lease_left + retention)
 return { HELD, math.floor(lock.fence), math.floor(lock.seq) }

@@ -1,7 +1,5 @@
 -- Releases a lock and passes it to the next waiting caller. Also removes the ticket of a caller that no longer waits.
 
-local lock_key, min_fence_key = KEYS[1], KEYS[2]
-
 local token = ARGV[1]
 local seq = tonumber(ARGV[2])  -- the number of the holder's last request
 local own_ticket = ARGV[3]     -- to remove from the queue, or empty
@@ -28,7 +26,13 @@ local function publish_grant(channel, grant)
   return is_here and receivers > 0
 end
 
-local lock = parse_lock(redis.call('MGET', lock_key)[1])
+local function remove_copy()
+  unseal()
+  redis.call('UNLINK', copy_key)
+  unschedule(copy_key)
+end
+
+local lock, min_fence = read_lock()
 if not lock then
   return NOT_HELD
 end
@@ -40,14 +44,14 @@ if position and waiter_at(lock, position) <= seq then
 end
 if lock.token ~= token or lock.seq > seq then
   if queue then
-    write_lock(lock_key, lock, queue, 'KEEPTTL')
+    write_lock(lock, queue, 'KEEPTTL')
   end
   return NOT_HELD
 end
 
 -- An undo removes the minimum fence if only this attempt has made it. The next holder then makes a new one.
 local undoes_only_attempt = is_undo and lock.made_min_fence == 1 and lock.seq == seq
-local removes_min_fence = undoes_only_attempt and parse_min_fence(redis.call('MGET', min_fence_key)[1]) == lock.fence
+local removes_min_fence = undoes_only_attempt and min_fence == lock.fence
 
 -- The first write comes before any message: a server that refuses writes fails here, and a full server accepts all
 -- later commands of the script. It deletes nothing, because a cluster that moves the lock refuses to create it again.
@@ -67,10 +71,18 @@ while next_position <= #text do
   local notice = encode_notice(NOTICE_LOCK_GRANTED, digest, lock.fence)
   local grant = notice .. struct.pack('>I8', lock.seq) .. string.sub(ticket, 2)
   if publish_grant(channel_prefix .. inbox, grant) then
-    write_lock(lock_key, lock, string.sub(text, next_position), 'PX', lease)
-    if min_fence_ttl ~= '' then
-      raise_min_fence(min_fence_key, nil, lock.fence, min_fence_ttl)
-    elseif removes_min_fence then
+    write_lock(lock, string.sub(text, next_position), 'PX', lease)
+    local new_min_fence = min_fence_ttl ~= '' and lock.fence
+    if string.sub(ticket, 1, 1) == ';' then
+      write_copy(lock, lease, new_min_fence, min_fence_ttl)
+    else
+      -- This caller would release the lock without removing its copy.
+      remove_copy()
+      if new_min_fence then
+        redis.call('SET', min_fence_key, struct.pack('>I8', new_min_fence), 'PX', min_fence_ttl)
+      end
+    end
+    if removes_min_fence and not new_min_fence then
       redis.call('UNLINK', min_fence_key)
     end
     return RELEASED
@@ -78,6 +90,7 @@ while next_position <= #text do
 end
 
 redis.call('UNLINK', lock_key)
+remove_copy()
 if removes_min_fence then
   redis.call('UNLINK', min_fence_key)
 end

@@ -5,7 +5,7 @@ local channel = ARGV[1]            -- of all replicas
 local capacity = tonumber(ARGV[2]) -- the greatest number of tags
 local database = tonumber(ARGV[3])
 
--- The reply is {one of these codes, eviction policy, id of the server's data}. An unknown policy or id is empty.
+-- The reply is {one of these codes, policy if it can evict any key, id of the server's data}. Both may be empty.
 local NOT_PURGED, PURGED = 0, 1
 
 local problem = wide_numbers_error()
@@ -15,7 +15,7 @@ end
 
 local current_run = run_id()
 local has_info = current_run ~= ''
-local policy = has_info and string.match(server_info('memory'), 'maxmemory_policy:([%w-]+)') or ''
+local policy = has_info and policy_that_evicts_all() or ''
 -- A process that was a replica in between has another primary's data. Its promotion has changed the replication id.
 local replication_id = has_info and string.match(server_info('replication'), 'master_replid:(%x+)')
 local data_id = replication_id and current_run .. replication_id or ''

@@ -14,7 +14,7 @@ local SUPERSEDED_PATTERN = '^(%d+) (%d+) (%d) (.*)$'
 -- the leader may be dead.
 local function supersede(state_key, now, owner, fence, followers)
   -- The server never learns of this flight's success, so frequent writes would keep old failures alive.
-  redis.call('HDEL', state_key, OWNER, LEADER_INBOX, FOLLOWERS, owner and FAILURES or NO_FIELD)
+  redis.call('HDEL', state_key, OWNER, LEADER_INBOX, FOLLOWERS, RESULT, RESULT_FENCE, owner and FAILURES or NO_FIELD)
   if not owner or not followers or followers == '' then
     return
   end

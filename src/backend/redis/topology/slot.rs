@@ -1,15 +1,37 @@
 //! The slots of a Redis Cluster, each of which belongs to one server.
 
+use std::sync::LazyLock;
+
 /// The number of slots.
 pub(crate) const SLOTS: u16 = 16_384;
 
 /// The number of a slot.
 pub(crate) type Slot = u16;
 
-/// Returns the slot of a key: that of the part in braces, if there is one.
+/// Returns the slot of a key.
 pub(crate) fn slot_of(name: &str) -> Slot {
+    crc16(hash_tag(name)) % SLOTS
+}
+
+/// Returns the part of a name that decides its slot: that in braces, if there is one.
+pub(crate) fn hash_tag(name: &str) -> &str {
     let tagged = name.split_once('{').and_then(|(_, rest)| rest.split_once('}')).map(|(tag, _)| tag);
-    crc16(tagged.filter(|tag| !tag.is_empty()).unwrap_or(name)) % SLOTS
+    tagged.filter(|tag| !tag.is_empty()).unwrap_or(name)
+}
+
+/// Returns a tag in this slot.
+pub(crate) fn tag_in(slot: Slot) -> String {
+    /// The 14 bits of a number as four letters, which puts each number in another slot.
+    fn letters(number: u16) -> String {
+        [12, 8, 4, 0].map(|shift| char::from(b'@' + (number >> shift & 15) as u8)).iter().collect()
+    }
+
+    static NUMBERS: LazyLock<Vec<u16>> = LazyLock::new(|| {
+        let mut numbers = vec![0; SLOTS.into()];
+        (0..SLOTS).for_each(|number| numbers[usize::from(crc16(&letters(number)) % SLOTS)] = number);
+        numbers
+    });
+    letters(NUMBERS[usize::from(slot)])
 }
 
 /// CRC-16/XMODEM.
@@ -22,6 +44,11 @@ fn crc16(text: &str) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_slot_has_a_tag() {
+        assert!((0..SLOTS).all(|slot| slot_of(&tag_in(slot)) == slot));
+    }
 
     #[test]
     fn slot_is_that_of_the_part_in_braces() {
