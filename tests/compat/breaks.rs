@@ -66,6 +66,10 @@ pub const DEFAULTS: &[Break] = &[
     allow("a write invalidates everything", &["an empty rule", "`Invalidation::new().own_uri()`", "`writes`"]),
     allow("a parameter binds behind the same segment", &["`purge_all`", "follows different segments"]),
     allow("a 4xx invalidates", &["402 or 409", "`PurgeTags` count at any status"]),
+    allow("an unknown extension delays a receipt", &["`IdempotencyLayer`", "its own `ignore_extensions`"]),
+    allow("failures are not replayed", &["`exempt` defaults to 401 and 429", "`outcome-unknown`"]),
+    allow("an evicting server is refused", &["`allkeys-*`", "`volatile-lru`", "`accept_eviction(true)`"]),
+    allow("a guard renews", &["`auto_renew(false)`", "relies on its expiry"]),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {
