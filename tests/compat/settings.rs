@@ -89,15 +89,15 @@ async fn released_files_keep_their_meaning() {
 #[tokio::test(start_paused = true)]
 async fn idempotency_files_keep_their_meaning() {
     for (file, header, expected) in [
-        (json!({}), "x-no-key", (429, false)),
+        (json!({}), "x-no-key", (409, false)),
         (json!({ "require_key": true }), "x-no-key", (400, false)),
-        (json!({}), "idempotency-key", (429, true)),
-        (json!({ "exempt": [401, 429] }), "idempotency-key", (429, false)),
+        (json!({}), "idempotency-key", (409, true)),
+        (json!({ "exempt": [401, 409] }), "idempotency-key", (409, false)),
         (json!({ "max_request_body": 1 }), "idempotency-key", (413, false)),
         (json!({ "max_response_body": 1 }), "idempotency-key", (500, true)),
     ] {
         let layer = idempotency_layer().settings(&serde_json::from_value(file.clone()).unwrap());
-        let app = Router::new().fallback(async || (StatusCode::TOO_MANY_REQUESTS, "later")).layer(layer);
+        let app = Router::new().fallback(async || (StatusCode::CONFLICT, "later")).layer(layer);
         let send =
             || app.clone().oneshot(http::Request::post("/").header(header, "7").body(Body::from("pay")).unwrap());
 
