@@ -24,6 +24,12 @@ async fn stored(fleet: &Fleet, name: &str) -> Option<StoredLock> {
     text.map(|text| StoredLock::parse(&text))
 }
 
+/// Takes a lock from its holder, with the command of docs/locks.md.
+async fn lose(fleet: &Fleet, name: &str) {
+    let [lock, _] = lock_keys("shop", name);
+    let _: u32 = fleet.redis.run(&["DEL", &lock, &format!("{lock}:c")]).await;
+}
+
 async fn until_waiting(fleet: &Fleet, name: &str) {
     until(Some(1), async || stored(fleet, name).await.map(|lock| lock.waiters.len())).await;
 }
@@ -57,7 +63,7 @@ async fn last_item_is_sold_once_although_the_lock_is_lost() {
     let commits = fleet.hold(COMMITS).await;
     let first = fleet.burst(1, POST, ITEM, "");
     fleet.until_blocked(1).await;
-    let _: u32 = fleet.redis.run(&["DEL", &lock_keys("shop", "stock:7")[0]]).await;
+    lose(&fleet, "stock:7").await;
 
     let second = tokio::spawn(fleet.replicas[1].send(MEMBER, POST, ITEM, ""));
     fleet.until_blocked(2).await;
@@ -159,7 +165,7 @@ async fn leader_steps_down_when_its_lock_is_lost() {
     fleet.replicas[follower].process.kill().await.unwrap();
     let (_, fence) = next_leader(&fleet).await;
 
-    let _: u32 = fleet.redis.run(&["DEL", &lock_keys("shop", "consumer")[0]]).await;
+    lose(&fleet, "consumer").await;
     until(true, async || fleet.log().contains("the lock \"consumer\" was lost")).await;
     assert!(next_leader(&fleet).await.1 > fence);
 }
