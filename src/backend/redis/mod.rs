@@ -23,6 +23,7 @@ mod connection;
 mod credentials;
 mod data;
 mod error;
+mod eviction;
 #[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
 mod handle;
 mod head_reads;

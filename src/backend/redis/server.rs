@@ -31,7 +31,7 @@ use super::{
         writes::{expire, writes_in},
     },
     error::Failure,
-    lasting::EvictionPolicy,
+    eviction::EvictionPolicy,
     leases::Leases,
     local::Local,
     reports::Reports,
