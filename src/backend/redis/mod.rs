@@ -23,6 +23,7 @@ mod connection;
 mod credentials;
 mod data;
 mod error;
+#[expect(clippy::disallowed_methods, reason = "measures the time since the policy was checked")]
 mod eviction;
 #[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
 mod handle;
@@ -31,7 +32,6 @@ mod hedge;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a record")]
 mod hit;
 mod job_results;
-#[expect(clippy::disallowed_methods, reason = "measures the time since the policy was checked")]
 mod lasting;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a sign of life")]
 mod leases;
