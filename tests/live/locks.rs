@@ -118,10 +118,16 @@ impl Fixture {
         self.server.run(&["PTTL", name]).await
     }
 
-    /// Returns all keys, sorted.
+    /// Returns all keys but the indexes, sorted. Those depend on the topology, and must list exactly the copies.
     async fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = self.server.run(&["KEYS", "*"]).await;
         names.sort();
+        let mut listed = Vec::new();
+        for index in names.extract_if(.., |name| name.ends_with(['x', 'y'])).collect::<Vec<_>>() {
+            listed.extend(self.server.run::<Vec<String>>(&["ZRANGE", &index, "0", "-1"]).await);
+        }
+        let copies = |names: &[String]| BTreeSet::from_iter(names.iter().filter(|name| name.ends_with(":c")).cloned());
+        assert_eq!(copies(&listed), copies(&names));
         names
     }
 
@@ -178,12 +184,12 @@ async fn release_and_undo_leave_at_most_floor() {
     let [name, floor] = lock_keys("locks", "left");
     let many = Acquire { single_node: false, ..ask("a", LONG) };
     grant(&at.redis, &lock, many).await;
-    let (copy, index) = (format!("{name}:c"), "sf2:locks:{locks}:x");
-    assert_eq!(at.names().await, [&*name, &copy, index]);
+    let copy = format!("{name}:c");
+    assert_eq!(at.names().await, [&*name, &copy]);
     assert!(at.redis.release(&lock, back("a")).await.unwrap());
     assert_eq!(at.names().await, [""; 0]);
     let first = grant(&at.redis, &lock, ask("a", LONG)).await;
-    assert_eq!(at.names().await, [&*name, &copy, &floor, index]);
+    assert_eq!(at.names().await, [&*name, &copy, &floor]);
     let undo = Release { undo: true, ..back("a") };
     assert!(at.redis.release(&lock, undo).await.unwrap());
     assert_eq!(at.names().await, [""; 0]);
@@ -266,7 +272,7 @@ async fn lock_name_can_be_any_text() {
         let sent_grant = timeout(PATIENCE, grants.next()).await.unwrap();
         assert_eq!(sent_grant, Some(Grant { ticket: 1, seq: 1, fence: fences[number].next() }), "{name:?}");
     }
-    let mut expected = BTreeSet::from(["sf2:locks:{locks}:x".to_owned()]);
+    let mut expected = BTreeSet::new();
     for [lock, floor] in names.iter().map(|name| lock_keys("locks", name)) {
         expected.extend([format!("{lock}:c"), lock, floor]);
     }
