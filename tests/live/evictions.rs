@@ -61,7 +61,7 @@ async fn no_volatile_policy_lets_a_payment_or_a_job_run_twice() {
         tokio::join!(paid.started(1), job.started(1));
 
         server.evict_all().await;
-        assert_eq!(payment(&b, &paid, "order").await.0, 409, "{policy}");
+        assert_eq!(payment(&b, &Job::quick(), "order").await.0, 409, "{policy}");
         let follower = strict(&jobs(&b), "monday", &job);
         until_followed(&server, &group_key("monday"), 1).await;
         paid.release();
@@ -77,19 +77,23 @@ async fn no_volatile_policy_lets_a_payment_or_a_job_run_twice() {
     }
 }
 
-/// The server stays full, so it evicts a restored record before the next command can read it.
+/// The server stays full, so it may evict a stored or restored record before the next command can read it.
 #[tokio::test]
-async fn full_server_returns_the_result_of_a_job_of_any_size() {
-    for size in [10, 500_000] {
-        let server = start("volatile-lru");
+async fn job_of_any_size_runs_once_although_the_server_fills_up_meanwhile() {
+    for (policy, size) in [("volatile-lru", 10), ("volatile-lru", 500_000), ("noeviction", 20_000)] {
+        let server = start(policy);
+        let [first, second, late] = [connect(&server).await, connect(&server).await, connect(&server).await];
         let job = Job::sized(size);
-        job.release();
-        strict(&jobs(&connect(&server).await), "monday", &job).await.unwrap().unwrap();
+        let leader = strict(&jobs(&first), "monday", &job);
+        job.started(1).await;
 
-        let late = jobs(&connect(&server).await);
-        server.evict_all().await;
         let () = server.run(&["CONFIG", "SET", "maxmemory", "1"]).await;
-        assert_eq!(strict(&late, "monday", &job).await.unwrap().unwrap(), job.value(1));
+        let follower = strict(&jobs(&second), "monday", &job);
+        until_followed(&server, &group_key("monday"), 1).await;
+        job.release();
+        assert!(answers([leader, follower]).await.into_iter().all(|result| result.unwrap() == job.value(1)));
+        assert!(strict(&jobs(&late), "monday", &job).await.unwrap().unwrap() == job.value(1));
+        assert!(matches!(strict(&jobs(&late), "tuesday", &job).await.unwrap(), Err(StrictError::Refused(_))));
     }
 }
 

@@ -677,7 +677,8 @@ impl Server {
     /// Runs a script that stores a record.
     ///
     /// A small record is an argument, and the script publishes it to waiting replicas. A large one is uploaded in the same
-    /// round trip and renamed by the script, because Redis copies and hashes every argument of a script.
+    /// round trip and renamed by the script, because Redis copies and hashes every argument of a script. The result of a job
+    /// is always an argument, because a full server refuses an upload, or evicts it.
     async fn store(
         &self,
         storing: Storing<'_>,
@@ -691,17 +692,19 @@ impl Server {
         let digest = key.digest();
         let total = record::total_millis(&record.lifetimes).to_string();
         let bytes = record::encode(key, fence, record);
-        let upload = (bytes.len() > self.local.settings.inline_limit).then(|| self.local.names.upload(key, owner));
+        let is_large = bytes.len() > self.local.settings.inline_limit;
+        let upload = (is_large && !record.tags.is_job()).then(|| self.local.names.upload(key, owner));
         let set = upload.as_ref().map(|upload| {
             let mut set = Cmd::with_capacity(5, bytes.len() + upload.len() + 16);
             set.arg("SET").arg(upload).arg(&bytes[..]).arg("PX").arg(record::millis(UPLOAD_TTL));
             set
         });
 
-        let args = [total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes(), &bytes];
+        let args = [total.as_bytes(), &digest.0[..], self.local.names.channel().as_bytes(), &bytes, b"1"];
         let (keys, args, connection): (&[&str], _, _) = match &upload {
             Some(upload) => (&[&name, &state, upload], &args[..3], self.connection(bytes.len())),
-            None => (&[&name, &state], &args[..], &*self.commands),
+            None if is_large => (&[&name, &state], &args[..], self.connection(bytes.len())),
+            None => (&[&name, &state], &args[..4], &*self.commands),
         };
         let args = [first_args, args].concat();
         let script = if let Storing::Put = storing { &script::PUT } else { &script::COMPLETE };

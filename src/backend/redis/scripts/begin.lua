@@ -245,6 +245,10 @@ if state[FENCE] then
 
       -- The inbox is registered in the same step, so no result can be stored between this reply and the wait.
       if not string.find(followers, inbox, 1, true) then
+        if job then
+          -- A full server accepts this first write, and then all others.
+          redis.call('HDEL', state_key, FOLLOWERS)
+        end
         redis.call('HSET', state_key, FOLLOWERS, followers .. inbox .. ' ')
       end
       if primary_key then

@@ -11,6 +11,7 @@ local digest = ARGV[5]
 local channel_prefix = ARGV[6]
 -- Nil if the record is large and was uploaded. Empty if it is large, and will be uploaded only if a replica waits.
 local small_record = ARGV[7]
+local is_too_large_for_notice = ARGV[8] -- a job sends a large record here too, because a full server refuses an upload
 
 local record_key, state_key, upload_key, primary_key = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 if small_record then
@@ -95,6 +96,10 @@ if total <= age then
 elseif upload_key and redis.call('EXISTS', upload_key) == 0 then
   return UPLOAD_MISSING
 else
+  if is_job then
+    -- A full server accepts this first write, and then all others.
+    redis.call('HDEL', state_key, RESULT)
+  end
   if upload_key then
     redis.call('RENAME', upload_key, record_key)
   else
@@ -128,6 +133,7 @@ end
 -- its next poll, but a notice without a record would make it retry in vain.
 if has_followers then
   -- A small record is published as it is, because it contains its key and its fence.
-  publish_to(followers, channel_prefix, small_record or encode_notice(NOTICE_LANDED, digest, tonumber(fence)))
+  local notice = not is_too_large_for_notice and small_record
+  publish_to(followers, channel_prefix, notice or encode_notice(NOTICE_LANDED, digest, tonumber(fence)))
 end
 return STORED
