@@ -64,7 +64,8 @@ impl IdempotencyLayer {
     ///
     /// `scope` returns the authenticated user or tenant of a request. Equal keys of different scopes are unrelated, so nobody can replay
     /// the response of another by guessing a key. A request with a key and without a scope, or with an empty one, receives 400.
-    /// The layer may call `scope` again without the extensions, to learn whether it reads one, and catches a panic then.
+    /// The layer may call `scope` again without the extensions, to learn whether it reads one. It catches a panic then, which the panic
+    /// hook still reports once, so return `None` instead.
     ///
     /// # Panics
     ///
