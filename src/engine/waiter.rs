@@ -98,11 +98,13 @@ impl<T> Waiter<T> {
     }
 
     /// Returns whether its work may refresh a value that expires soon. A batch loads all its ids with one query, and the work of a
-    /// strict caller runs only if it must. A caller that would wait for the refresh does not queue for a permit.
+    /// strict caller runs only if it must. So does borrowed work, whose failure can abort the transaction of its caller. A caller that would
+    /// wait for the refresh does not queue for a permit.
     pub(super) fn refreshes_early(&self) -> bool {
         let WorkTerms { kind, max_detached, queueing, own_refresh, .. } = &self.terms;
         let would_queue = || own_refresh.is_some() && queueing.as_ref().is_some_and(|queueing| queueing.has_queue());
-        self.ticket.is_none() && !kind.is_strict() && *max_detached > 0 && !would_queue()
+        let runs_only_if_needed = kind.is_strict() || *kind == CallKind::Borrowed;
+        self.ticket.is_none() && !runs_only_if_needed && *max_detached > 0 && !would_queue()
     }
 
     /// Takes the work out of a caller that is answered, for a refresh that nobody waits for.

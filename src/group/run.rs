@@ -287,11 +287,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let arrived = Instant::now();
         let read = self.engine.reader.read(key, self.config.options.wait_timeout).await;
         match read {
-            Read::Fresh(hit) => {
+            Read::ExpiresSoon(ref hit) if kind != CallKind::Borrowed => limit_own_ttl(hit.derived_ttl),
+            Read::Fresh(hit) | Read::ExpiresSoon(hit) => {
                 monitored.set(|| RequestOutcome::Hit);
                 return ControlFlow::Break(hit.into_shared());
             }
-            Read::ExpiresSoon(ref hit) => limit_own_ttl(hit.derived_ttl),
             Read::Missed(_) | Read::Skipped => {}
         }
         ControlFlow::Continue(Miss { read, waited: arrived.elapsed(), monitored, is_retry: false })

@@ -47,7 +47,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// caller that got a hit. Callers therefore usually do not wait, unless the work takes longer than half the TTL or a minute.
     /// This applies to [`run`](Self::run), for values without a [stale window](Self::stale_while_revalidate).
     ///
-    /// `run_strict`, `run_many` and values from `put` do not trigger an early refresh.
+    /// `run_borrowed`, `run_strict`, `run_many` and values from `put` do not trigger an early refresh.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.ttl = ttl)

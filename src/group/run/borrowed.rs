@@ -82,9 +82,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// [hold no connection](crate::docs::group#connections-and-transactions) meanwhile. The result is shared, so do not call this inside a
     /// transaction, and never compute a write from the result.
     ///
-    /// Where `run` would refresh a value in the background, one caller waits for its own work and receives the new value, and the
-    /// others receive the stored one. If that work fails, or has no [permit](Self::max_executions) within a second, its caller receives the
-    /// value that was stored when it arrived, as it would from `run`.
+    /// A value is never refreshed before its TTL ends. Within [`stale_while_revalidate`](Self::stale_while_revalidate), one caller waits
+    /// for its own work and receives the new value, and the others receive the stale one. If that work fails, or has no
+    /// [permit](Self::max_executions) within a second, its caller receives the stale value too, as it would from `run`.
     ///
     /// Work that has started is never dropped while its caller waits, even if another execution ends first.
     ///
@@ -95,7 +95,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// # Errors
     ///
-    /// Returns the error of this caller's own `work`.
+    /// Returns the error of this caller's own `work`. Only a group with a stale window can return a value in its place.
     ///
     /// # Panics
     ///
@@ -147,7 +147,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                         self.limit_outer_ttl(&value, &window, began);
                         Ok(value)
                     }
-                    (Ok(value), _) | (Err(_), Ok(value)) => Ok(value),
+                    (Ok(value), _) => Ok(value),
+                    (Err(error), Ok(value)) => self.instead_of(error, value),
                     // The flight has not seen the error of a parked caller.
                     (Err(error), Err(NotLoaded::Late)) => self.stand_in(key).await.map(|it| it.value).ok_or(error),
                     (Err(error), Err(_)) => Err(error),
@@ -161,17 +162,28 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         // The flight drops the stub before it answers, unless it needs the stub for a refresh.
         let refreshed = match turn.try_recv() {
             Err(TryRecvError::Closed) => None,
-            Ok(turn) => self.take_turn(key, turn, work).await.ok(),
+            Ok(turn) => Some(self.take_turn(key, turn, work).await),
             Err(TryRecvError::Empty) => {
                 let patience = self.config.options.wait_timeout.unwrap_or(Duration::MAX).min(REFRESH_PATIENCE);
                 let refresh = async {
                     let turn = timeout(patience, turn).await.ok()?.ok()?;
-                    self.take_turn(key, turn, work).await.ok()
+                    Some(self.take_turn(key, turn, work).await)
                 };
                 without_permit(self.config.limiter.as_ref(), refresh).await
             }
         };
-        Ok(refreshed.unwrap_or(value))
+        match refreshed {
+            Some(result) => result.or_else(|error| self.instead_of(error, value)),
+            None => Ok(value),
+        }
+    }
+
+    /// Returns the result of a caller whose own work has failed, although its flight has a value, for example from a hedge.
+    ///
+    /// A failed statement aborts the caller's transaction. If the error were hidden, the commit would roll back and still report success.
+    fn instead_of<E>(&self, error: E, value: T) -> Result<T, E> {
+        let has_stale_window = !self.config.stale_while_revalidate.is_zero() || !self.config.stale_if_error.is_zero();
+        if has_stale_window { Ok(value) } else { Err(error) }
     }
 
     /// Makes outer work provisional if the result of a parked caller would have been. The flight does that for the results that it sees.

@@ -162,35 +162,66 @@ async fn chain_of_late_successors_ends() {
     }
 }
 
-/// Fails if a stale or an early refresh is skipped, delays other callers, returns its error, or is followed by the older value.
+/// Fails if a stale refresh is skipped, delays other callers, returns its error, or is followed by the older value.
 #[tokio::test(start_paused = true)]
 async fn one_caller_refreshes_in_the_foreground() {
-    for (stale, age) in [(HOUR, 11 * SECOND), (Duration::ZERO, 7 * SECOND)] {
-        for fails in [false, true] {
-            let server = Server::start();
-            let [group, other, _] = fleet(&server, |group| group.stale_while_revalidate(stale)).await;
-            let database = Database::default();
-            Borrowed.call(&group, query(&database, 3 * SECOND)).await.unwrap();
-            database.write(Duration::ZERO);
-            sleep(age).await;
-            let hit = |group| takes(..MOMENT, Borrowed.call(group, query(&database, HOUR)));
-            // An early refresh begins with the second hit.
-            if stale.is_zero() {
-                assert_eq!(hit(&group).await, Ok(0));
-            }
+    for fails in [false, true] {
+        let server = Server::start();
+        let [group, other, _] = fleet(&server, |group| group.stale_while_revalidate(HOUR)).await;
+        let database = Database::default();
+        Borrowed.call(&group, query(&database, 3 * SECOND)).await.unwrap();
+        database.write(Duration::ZERO);
+        sleep(11 * SECOND).await;
+        let hit = |group| takes(..MOMENT, Borrowed.call(group, query(&database, HOUR)));
 
-            let work =
-                || async { query(&database, SECOND).await.and_then(|row| if fails { Err(Down) } else { Ok(row) }) };
-            let refresher =
-                async { [takes(SECOND..SECOND + MOMENT, group.run_borrowed(7, work)).await, hit(&group).await] };
-            let others = async {
-                sleep(QUICK).await;
-                [hit(&group).await, hit(&other).await]
-            };
-            assert_eq!(tokio::join!(refresher, others), ([Ok(usize::from(!fails)); 2], [Ok(0); 2]));
-            assert_eq!(database.queries(), 2);
-        }
+        let work = || async { query(&database, SECOND).await.and_then(|row| if fails { Err(Down) } else { Ok(row) }) };
+        let refresher =
+            async { [takes(SECOND..SECOND + MOMENT, group.run_borrowed(7, work)).await, hit(&group).await] };
+        let others = async {
+            sleep(QUICK).await;
+            [hit(&group).await, hit(&other).await]
+        };
+        assert_eq!(tokio::join!(refresher, others), ([Ok(usize::from(!fails)); 2], [Ok(0); 2]));
+        assert_eq!(database.queries(), 2);
     }
+}
+
+/// Fails if borrowed work runs while the value is fresh, after a plain read or within a flight, or if its error is replaced afterwards.
+#[tokio::test(start_paused = true)]
+async fn work_never_refreshes_early() {
+    let server = Server::start();
+    let [first, ..] = fleet(&server, |group| group).await;
+    let database = Database::default();
+    Borrowed.call(&first, query(&database, 3 * SECOND)).await.unwrap();
+
+    for _ in 0..19 {
+        sleep(SECOND / 2).await;
+        // The first hit on a replica goes through a flight.
+        let new = Group::new(server.connect().await, "rows").ttl(10 * SECOND);
+        let hits = [&first, &new, &new].map(|group| spawn(Borrowed.call(group, failure(&database))));
+        assert_eq!(answers(hits).await, [Ok(0); 3]);
+    }
+    assert_eq!(database.queries(), 1);
+
+    sleep(SECOND).await;
+    assert_eq!(Borrowed.call(&first, failure(&database)).await, Err(Down));
+}
+
+/// Fails if a group with only a TTL hides an error behind the value of faster work, or behind the stale window of another replica.
+#[tokio::test(start_paused = true)]
+async fn error_reaches_its_caller_although_a_value_is_at_hand() {
+    let server = Server::start();
+    let [group, other, _] = fleet(&server, |group| group).await;
+    let database = Database::default();
+    let hung = query(&database, 100 * SECOND);
+    let outrun = spawn(Borrowed.call(&group, async { hung.await.and(Err(Down)) }));
+    sleep(QUICK).await;
+    assert_eq!(takes(..70 * SECOND, Borrowed.call(&group, query(&database, QUICK))).await, Ok(0));
+    assert_eq!(outrun.await.unwrap(), Err(Down));
+
+    other.stale_while_revalidate(HOUR).put(7, &1).await.unwrap();
+    sleep(11 * SECOND).await;
+    assert_eq!(Borrowed.call(&group, failure(&database)).await, Err(Down));
 }
 
 /// Fails if a stale copy in the outage cache is never refreshed.
