@@ -228,6 +228,12 @@ impl KeyBuilder {
         self.finish_with(None)
     }
 
+    /// The same without spare capacity, for the keys of a long list.
+    pub(crate) fn finish_compact(self) -> Key {
+        // Shrinking in place would leave a gap that is too small for the next builder.
+        Self { canonical: self.canonical.as_slice().into() }.finish()
+    }
+
     fn finish_with(self, parent: Option<&Key>) -> Key {
         let primary = parent.map(|parent| parent.primary().clone());
         let tags = parent.and_then(|parent| parent.0.tags.clone());

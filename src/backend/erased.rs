@@ -1,6 +1,8 @@
 //! A backend of any type, so that groups and layers need no type parameter for it.
 
-use std::{fmt, ops::Deref, sync::Arc, time::Duration};
+use std::{fmt, ops::Deref, slice, sync::Arc, time::Duration};
+
+use tokio::task::JoinSet;
 
 use super::{
     BackendError, Begin, Completed, Fence, Found, Ledger, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch,
@@ -62,10 +64,33 @@ impl AnyBackend {
         Arc::clone(&self.0.operations).get_if_known_fresh(key)
     }
 
-    /// Like [`Extras::write_key`]. A backend without it removes the result instead, unless the write may have failed.
+    /// Like [`Extras::write_keys`]. If one command cannot have all keys, each has its own, and these are sent concurrently.
+    pub(crate) async fn write_all(&self, keys: &[Key], write: Write) -> Result<(), BackendError> {
+        if let [key] = keys {
+            return self.write(key, write).await;
+        }
+        if let Some(result) = self.extras().write_keys(keys, write).await {
+            return result;
+        }
+
+        let send = |key: &Key| {
+            let (backend, key) = (self.clone(), key.clone());
+            async move { backend.write(&key, write).await }
+        };
+        let mut commands: JoinSet<_> = keys.iter().map(send).collect();
+        let mut result = Ok(());
+        while let Some(ended) = commands.join_next().await {
+            result = result.and(ended.unwrap_or_else(|_| Err(BackendError::panicked())));
+        }
+        result
+    }
+
+    /// The same for one key. A backend without windows removes the result instead, unless the write may have failed.
     pub(crate) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
-        if let Some(reply) = (write != Write::REMOVAL).then(|| self.extras().write_key(key, write)).flatten() {
-            return reply.await;
+        if write != Write::REMOVAL
+            && let Some(result) = self.extras().write_keys(slice::from_ref(key), write).await
+        {
+            return result;
         }
         if !write.settle.is_zero() {
             cannot_settle();

@@ -42,6 +42,11 @@ impl ErrorKind {
 }
 
 impl BackendError {
+    /// Returns the error for a command whose task has ended without a result.
+    pub(crate) fn panicked() -> Self {
+        Self::new(ErrorKind::Unknown, "the backend has panicked")
+    }
+
     /// Returns an error of this kind. `message` is one lower-case clause with the cause, and the remedy if there is one.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), source: None, is_evictable: false }

@@ -144,9 +144,10 @@ pub trait Extras: Send + Sync + 'static {
         false
     }
 
-    /// Applies a write to a primary key and its variants, and opens its window. Returns `None` if the backend can only invalidate.
-    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<Reply<'a, ()>> {
-        None
+    /// Applies a write to at least one primary key and its variants with one command, and opens its window. Returns `None` if the backend
+    /// can only invalidate, or needs a command for each key.
+    fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {
+        Box::pin(ready(None))
     }
 
     /// Applies a write to the results with one of these tags. Returns `None` if the backend can at most purge.

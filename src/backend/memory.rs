@@ -345,9 +345,13 @@ impl Extras for Memory {
         true
     }
 
-    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<extras::Reply<'a, ()>> {
-        self.store().write(key, write);
-        Some(Box::pin(ready(Ok(()))))
+    fn write_keys<'a>(
+        &'a self,
+        keys: &'a [Key],
+        write: Write,
+    ) -> extras::Pending<'a, Option<Result<(), BackendError>>> {
+        keys.iter().for_each(|key| self.store().write(key, write));
+        Box::pin(ready(Some(Ok(()))))
     }
 
     fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<extras::Reply<'a, ()>> {

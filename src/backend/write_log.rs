@@ -33,6 +33,9 @@ use crate::{
 /// The greatest number of pending keys and tags. Further ones become a purge of everything.
 const MAX_PENDING: usize = 10_000;
 
+/// The part of those that may be spent without need, so that the rest stays for writes that have really failed.
+pub(crate) const SPARE_PENDING: usize = MAX_PENDING / 2;
+
 /// How long a receipt is kept: longer than a replica of Redis lags, and than a failover takes.
 pub(super) const WINDOW: Duration = Duration::from_secs(30);
 
@@ -158,9 +161,9 @@ impl WriteLog {
         lock(&self.entries).invalidations().max(self.on_their_way.load(Ordering::Relaxed))
     }
 
-    /// Returns whether further expiries can become pending without turning into removals.
-    pub(crate) fn has_room_for_expiries(&self) -> bool {
-        lock(&self.entries).windows < MAX_PENDING / 2
+    /// Returns whether this many further expiries can become pending without turning into removals.
+    pub(crate) fn has_room_for_expiries(&self, count: usize) -> bool {
+        lock(&self.entries).windows + count <= SPARE_PENDING
     }
 
     /// Returns whether no removal is pending, and no purge has been pending `since` a moment.

@@ -5,6 +5,8 @@
 //!
 //! Any client can cause such a write. So at most one failure in each [`GRACE`] expires results immediately, and none during a flood. It
 //! starts a *series*, whose other failures keep the window open, in which results are fresh for a second, and end no flight.
+//!
+//! A process that dies can do none of this, so a group also invalidates once when its write starts.
 
 use std::{
     collections::HashMap,
@@ -19,7 +21,11 @@ use tokio::{
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{operations::Engine, retries::PurgeStatus};
+use super::{
+    changes::{BATCH, Changed},
+    operations::Engine,
+    retries::PurgeStatus,
+};
 use crate::{
     backend::{ProcessState, Purge, Tag, Write, WriteKind, WriteNumber, patient_timeout},
     bounded::Throttle,
@@ -42,12 +48,29 @@ const FLOOD: u32 = 5;
 /// The greatest number of schedules of a backend handle, for its groups and for its layers.
 const MAX_SCHEDULES: usize = 10_000;
 
-/// What a write of unknown outcome may have changed. A key comes with its `settle`.
+/// Once the schedules of long lists hold this many keys and tags, a further list has none.
+const MAX_LISTED: usize = 250_000;
+
+/// What a write of unknown outcome may have changed.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Doubted {
-    Value(Key, Duration),
+    /// One key or tag of a group, or a list that is longer than a batch.
+    Values(Changed),
+    /// With its `settle`.
     Page(Key, Duration),
     Tag(Tag),
+}
+
+impl Doubted {
+    /// Returns what has its own schedule. Keys have one each, so that clients cannot start further series by combining a hot key with others.
+    pub(crate) fn of_values(changed: &Changed) -> Vec<Self> {
+        let size = if changed.len() > BATCH { changed.len() } else { 1 };
+        changed.chunks(size).map(Self::Values).collect()
+    }
+
+    fn len(&self) -> usize {
+        if let Self::Values(changed) = self { changed.len() } else { 1 }
+    }
 }
 
 /// What a schedule sends, again and again.
@@ -64,7 +87,7 @@ struct Schedules {
 
 impl Schedules {
     fn table(&mut self, (doubted, _): &Invalidation) -> &mut HashMap<Invalidation, Schedule> {
-        if matches!(doubted, Doubted::Value(..)) { &mut self.of_values } else { &mut self.of_pages }
+        if matches!(doubted, Doubted::Values(_)) { &mut self.of_values } else { &mut self.of_pages }
     }
 }
 
@@ -94,11 +117,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         runtime: &Handle,
     ) -> impl Future<Output = Option<bool>> + use<T, I> {
         let _entered = runtime.enter();
-        let kind = match (self.has_windows(), is_soft) {
-            (false, _) => WriteKind::Removed,
-            (true, true) => WriteKind::Expired,
-            (true, false) => WriteKind::Unknown,
-        };
+        let kind = self.kind_of_schedule(is_soft);
         let firsts: Vec<_> = doubted.into_iter().filter_map(|doubted| self.schedule((doubted, kind))).collect();
 
         let budget = self.budget();
@@ -115,6 +134,53 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             };
             Some(patient_timeout(budget, replies).await.unwrap_or(false))
         }
+    }
+
+    fn kind_of_schedule(&self, is_soft: bool) -> WriteKind {
+        match (self.has_windows(), is_soft) {
+            (false, _) => WriteKind::Removed,
+            (true, true) => WriteKind::Expired,
+            (true, false) => WriteKind::Unknown,
+        }
+    }
+
+    /// Sends the invalidation of a write that starts, in the background. Dropping the result ends it after the current batch.
+    ///
+    /// `kind` is what a success will send. If values `replace_errors`, they only expire, because the write may fail for a database that is down.
+    pub(crate) fn expect_commit(
+        &self,
+        changed: &Changed,
+        kind: WriteKind,
+        replace_errors: bool,
+    ) -> oneshot::Receiver<()> {
+        let is_soft = !kind.removes();
+        let changed = self.without_series(changed, self.kind_of_schedule(is_soft));
+        let (needed, need) = oneshot::channel();
+        let engine = self.clone();
+        self.unfinished.spawn(async move {
+            let send = |kind| engine.try_write(&changed, kind, || !needed.is_closed());
+            if replace_errors && !is_soft && engine.has_windows() {
+                tokio::join!(biased; send(WriteKind::Expired), send(WriteKind::Unknown));
+            } else {
+                send(kind).await;
+            }
+        });
+        need
+    }
+
+    /// Leaves out what has just failed. Its schedule keeps the window open, and each further write would otherwise cost an execution.
+    fn without_series(&self, changed: &Changed, kind: WriteKind) -> Changed {
+        let schedules = self.process_state().get::<Mutex<Schedules>>();
+        let table = &lock(&schedules).of_values;
+        if table.is_empty() || changed.len() > BATCH {
+            return changed.clone();
+        }
+
+        let has_series = |at: usize| {
+            let schedule = table.get(&(Doubted::Values(changed.at(at..at + 1)), kind));
+            schedule.is_some_and(|schedule| schedule.failed.elapsed() < GRACE)
+        };
+        changed.at((0..changed.len()).filter(|at| !has_series(*at)))
     }
 
     /// Returns the reply to the immediate invalidation, if this failure starts a series.
@@ -142,10 +208,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             return starts_series.then_some(reply);
         }
 
-        if table.len() >= MAX_SCHEDULES {
+        let listed = || table.keys().map(|(doubted, _)| doubted.len()).sum::<usize>();
+        if table.len() >= MAX_SCHEDULES || invalidation.0.len() > 1 && listed() >= MAX_LISTED {
             log_due!(
                 WARN ONCE, schedules.warnings, "full";
-                "writes have failed or were cancelled for {MAX_SCHEDULES} keys or tags within about a minute, so further ones are \
+                "writes have failed or were cancelled for at least {MAX_SCHEDULES} keys or tags within about a minute, so further ones are \
                  invalidated only once, and a late commit can leave their results outdated for the TTL: reject invalid requests \
                  before the write, or call `purge_all` when the database has recovered"
             );
@@ -170,11 +237,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns whether the store has acknowledged the write within its budget.
     async fn send(&self, doubted: &Doubted, kind: WriteKind) -> bool {
         match *doubted {
-            Doubted::Value(ref key, settle) => {
-                let is_acknowledged = self.write_within_budget(key, Write { kind, settle }).await;
+            Doubted::Values(ref changed) => {
+                let is_acknowledged = self.write_all(changed, kind, true).await == Some(true);
                 if !is_acknowledged {
-                    // The retries reach only the store, and this replica serves its own copy meanwhile.
-                    self.end_outage_copies(key);
+                    // The retries reach only the store, and this replica serves its own copies meanwhile.
+                    changed.keys().iter().for_each(|key| self.end_outage_copies(key));
                 }
                 is_acknowledged
             }
@@ -182,6 +249,17 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             Doubted::Tag(tag) => {
                 self.purge_within_budget(Purge::Tags(vec![tag]), kind).await == PurgeStatus::Acknowledged
             }
+        }
+    }
+
+    /// Ends the fresh time immediately, like [`send`](Self::send).
+    ///
+    /// In an outage, failing requests must not fill the log of pending writes, whose overflow purges everything.
+    async fn expire(&self, doubted: &Doubted) -> bool {
+        match doubted {
+            _ if self.ledger.log.has_room_for_expiries(doubted.len()) => self.send(doubted, WriteKind::Expired).await,
+            Doubted::Values(changed) => self.try_write(changed, WriteKind::Expired, || true).await,
+            Doubted::Page(..) | Doubted::Tag(_) => true,
         }
     }
 }
@@ -219,11 +297,9 @@ impl Task {
                 Step::Send { _urgent, first } => {
                     sent = Instant::now();
                     let (doubted, kind) = &self.invalidation;
-                    // The store cannot tell a new failure from the last invalidation of the schedule, and would grant its grace. In an
-                    // outage, failing requests must not fill the log of pending writes, whose overflow purges everything.
-                    let expires =
-                        first.is_some() && *kind == WriteKind::Unknown && engine.ledger.log.has_room_for_expiries();
-                    let expiry = async { !expires || engine.send(doubted, WriteKind::Expired).await };
+                    // The store cannot tell a new failure from the last invalidation of the schedule, and would grant its grace.
+                    let expires = first.is_some() && *kind == WriteKind::Unknown;
+                    let expiry = async { !expires || engine.expire(doubted).await };
                     let acknowledged = tokio::join!(biased; expiry, engine.send(doubted, *kind));
                     if let Some(first) = first {
                         let _ = first.send(acknowledged == (true, true));

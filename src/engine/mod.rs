@@ -10,6 +10,7 @@ mod batch;
 mod budget;
 #[expect(clippy::disallowed_methods, reason = "notes when a caller began to wait")]
 mod call;
+mod changes;
 #[expect(clippy::disallowed_methods, reason = "supplies the clock of the protocol")]
 mod driver;
 #[expect(clippy::disallowed_methods, reason = "measures how long work takes")]
@@ -71,6 +72,7 @@ pub(crate) use self::{
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     budget::{Budget, Reservation},
     call::{Call, CallKind},
+    changes::Changed,
     in_caller::{LOOK, STALLED},
     jitter::Jitter,
     late_commits::Doubted,

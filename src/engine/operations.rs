@@ -3,6 +3,7 @@
 use std::{
     fmt,
     future::poll_fn,
+    slice,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
@@ -29,7 +30,7 @@ use super::{
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
-    retries::{PurgeStatus, flush_key, flush_purges, purge, purge_within_budget, retry_key, write_key},
+    retries::{PurgeStatus, flush_key, flush_purges, purge, purge_within_budget, retry_key, write_keys},
     shutdown::work_is_gone,
     state::{EngineState, OwnLimit},
     store_client::{StoreClient, decode},
@@ -473,7 +474,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Stores a record, and invalidates the running flights of the key and its variants.
     pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
         self.end_outage_copies(key);
-        let result = write_key(&self.backend, key, Write::REMOVAL, self.backend.put(key, record)).await;
+        let result =
+            write_keys(&self.backend, slice::from_ref(key), Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
     }
@@ -564,28 +566,29 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         if write.kind.removes() {
             self.end_outage_copies(key);
         }
-        // Any client can cause a write of unknown outcome. The store decides whether it ends a flight.
-        let ends_flights = write.kind != WriteKind::Unknown;
         let (sender, received) = oneshot::channel();
         let engine = self.clone();
-        let primary = key.clone();
-        self.unfinished.spawn(async move {
-            let command = engine.backend.write(&primary, write);
-            let result = write_key(&engine.backend, &primary, write, command).await;
-            if ends_flights {
-                engine.invalidate_flights(&primary);
-            }
-            let _ = sender.send(result);
-        });
+        let keys = [key.clone()];
+        self.unfinished.spawn(async move { drop(sender.send(engine.send_write(&keys, write).await)) });
 
         let engine = self.clone();
         let key = key.clone();
         async move {
             received.await.unwrap_or_else(|_| {
                 engine.invalidate_flights(&key);
-                Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked"))
+                Err(BackendError::panicked())
             })
         }
+    }
+
+    /// Does the work of [`write`](Self::write). It must run in a task, so that no caller can cancel it.
+    pub(super) async fn send_write(&self, keys: &[Key], write: Write) -> Result<(), BackendError> {
+        let result = write_keys(&self.backend, keys, write, self.backend.write_all(keys, write)).await;
+        // Any client can cause a write of unknown outcome. The store decides whether it ends a flight.
+        if write.kind != WriteKind::Unknown {
+            keys.iter().for_each(|key| self.invalidate_flights(key));
+        }
+        result
     }
 
     /// Returns whether the backend can expire values, and keeps the windows of writes.
@@ -620,32 +623,6 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             self.invalidate_flights(key);
         }
         matches!(result, Some(Ok(())))
-    }
-
-    /// Like [`write_within_budget`](Self::write_within_budget), for at least one key, and with one budget for all. Returns `None` if it has
-    /// not waited for the replies, and otherwise whether all have succeeded.
-    pub(crate) async fn write_all(&self, keys: &[Key], write: Write, has_budget: bool) -> Option<bool> {
-        let number = self.ledger.log.next();
-        let sent: Vec<_> = keys.iter().map(|key| self.write(key, write)).collect();
-        let mut answered = 0;
-        let replies = async {
-            let mut is_delivered = true;
-            for reply in sent {
-                is_delivered &= reply.await.is_ok();
-                answered += 1;
-            }
-            is_delivered
-        };
-
-        let is_delivered = async { if has_budget { self.within_budget(&keys[0], replies).await } else { None } }.await;
-        if is_delivered.is_none() && write.kind.removes() {
-            // Too many pending keys become a purge of everything, so the keys that were answered must not count.
-            for key in &keys[answered..] {
-                retry_key(&self.backend, key, Write::REMOVAL, number);
-                self.invalidate_flights(key);
-            }
-        }
-        is_delivered
     }
 
     /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.

@@ -37,14 +37,13 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
         let _on_their_way = on_their_way;
         let result = backend.purge_as(&purge, kind).await;
         if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
-            backend.ledger().purge_pending(&purge, kind, number);
-            start_retries(&backend);
+            retry_purge(&backend, &purge, kind, number);
         } else if kind.removes() {
             backend.ledger().purge_delivered(&purge, number);
         }
         let _ = sender.send(result);
     });
-    received.await.unwrap_or_else(|_| Err(BackendError::new(ErrorKind::Unknown, "the backend has panicked")))
+    received.await.unwrap_or_else(|_| Err(BackendError::panicked()))
 }
 
 /// What has become of a purge within the budget of the store.
@@ -62,8 +61,7 @@ pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kin
     let result = patient_timeout(backend.budget(), purge(backend, values.clone(), kind)).await;
     if result.is_none() && kind.removes() {
         // The write returns now, so this process must not use the old values while the command is on its way.
-        backend.ledger().purge_pending(&values, WriteKind::Removed, number);
-        start_retries(backend);
+        retry_purge(backend, &values, WriteKind::Removed, number);
     }
     match result {
         Some(Ok(())) => PurgeStatus::Acknowledged,
@@ -72,23 +70,31 @@ pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kin
     }
 }
 
-/// Sends a command that applies `write` to `key`, or replaces its value.
-pub(super) async fn write_key(
+/// Sends a command that applies `write` to `keys`, or replaces their values.
+pub(super) async fn write_keys(
     backend: &AnyBackend,
-    key: &Key,
+    keys: &[Key],
     write: Write,
     command: impl Future<Output = Result<(), BackendError>>,
 ) -> Result<(), BackendError> {
     let log = &backend.ledger().log;
     let number = log.next();
-    let _on_its_way = log.on_their_way(1);
+    let _on_their_way = log.on_their_way(keys.len());
     let result = command.await;
-    if result.is_err() {
-        retry_key(backend, key, write, number);
-    } else if write.kind.removes() {
-        log.delivered(&Pending::Key(key.clone()), number);
+    for key in keys {
+        if result.is_err() {
+            retry_key(backend, key, write, number);
+        } else if write.kind.removes() {
+            log.delivered(&Pending::Key(key.clone()), number);
+        }
     }
     result
+}
+
+/// Makes the purge with this number pending.
+pub(super) fn retry_purge(backend: &AnyBackend, purge: &Purge, kind: WriteKind, number: WriteNumber) {
+    backend.ledger().purge_pending(purge, kind, number);
+    start_retries(backend);
 }
 
 /// Makes the write with this number pending.

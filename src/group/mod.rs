@@ -22,7 +22,7 @@
 //! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
 //! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks). |
 //! | [`run_with_source`](Group::run_with_source) | Also returns the [`Source`] of the value. |
-//! | [`write`](Group::write), [`write_many`](Group::write_many) | Runs a database write and invalidates its keys, even if the caller is cancelled. |
+//! | [`write`](Group::write), [`write_many`](Group::write_many), [`write_tags`](Group::write_tags) | Runs a database write and invalidates its keys or tags, even if the caller is cancelled. |
 //! | [`get`](Group::get), [`put`](Group::put), [`invalidate`](Group::invalidate) | Read, replace and delete cached values on all replicas. |
 //!
 //! `run` returns an error only to the caller whose work failed. One waiting caller then retries with its own work, and after a

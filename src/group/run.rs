@@ -1,6 +1,7 @@
 //! [`Group`], and the path that all its calls take.
 
 mod borrowed;
+mod commit;
 mod departures;
 mod job;
 mod many;
@@ -20,7 +21,7 @@ use crate::{
         Answer, BatchTicket, CallKind, Engine, LedKeys, NotLoaded, Read, Shared, SharedError, Source, Start,
         StoredValue, Uncoordinated, UsedTags, Work, WorkResult, limit_own_ttl, with_permit_in_task, work_is_gone,
     },
-    key::Key,
+    key::{Key, KeyBuilder},
     monitor::{MonitoredRequest, RequestOutcome},
 };
 
@@ -397,11 +398,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     pub(super) fn key(&self, key: impl GroupKey) -> Key {
-        self.key_in(self.config.version, key)
+        self.key_in(self.config.version, key).finish()
     }
 
-    fn key_in(&self, version: u32, key: impl GroupKey) -> Key {
-        key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes())).finish()
+    fn key_in(&self, version: u32, key: impl GroupKey) -> KeyBuilder {
+        key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes()))
     }
 }
 

@@ -75,8 +75,8 @@ pub(crate) use self::{
 pub(crate) use self::{
     codec_failures::CodecMonitor,
     counts::{
-        PendingGauge, cannot_settle, change, count_purge, invalidation, lease, purge_overflow, retry_overflow, stream,
-        undelivered,
+        PendingGauge, cannot_purge_tags, cannot_settle, change, count_purge, invalidation, lease, purge_overflow,
+        retry_overflow, stream, undelivered,
     },
     limit::{Holder, LimitMonitor},
     lock::{LockHold, LockMonitor},

@@ -141,11 +141,15 @@ impl Client {
         (!fits).then_some((found.fence, found.lifetimes))
     }
 
-    pub(super) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
+    /// Writes the keys with one script. They must be on one server.
+    pub(super) async fn write(&self, keys: &[Key], write: Write) -> Result<(), Failure> {
         // An expiry that fails must not end the copies for outages.
-        let _change = write.kind.removes().then(|| self.local.invalidate_near_copies(key));
+        let removed = if write.kind.removes() { keys } else { &[] };
+        let _changes: Vec<_> = removed.iter().filter_map(|key| self.local.invalidate_near_copies(key)).collect();
         let sent = self.local.ledger.log.last();
-        if let Some(fence) = on_server!(self.route(key), |server| server.write(key, write))? {
+        let fences = on_server!(self.route(&keys[0]), |server| server.write(keys, write))?;
+
+        for (key, fence) in keys.iter().zip(fences).filter(|(_, fence)| *fence > Fence::NONE) {
             self.local.ledger.log.acknowledged(sent, [AcknowledgedWrite::Key(key.clone(), fence, write.kind)]);
             drop(self.local.invalidate_near_copies(key));
         }

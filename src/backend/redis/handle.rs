@@ -11,7 +11,7 @@ use super::{
     leases::{LINGER, UPKEEP},
     local::Local,
     server::BeginKind,
-    topology::on_server,
+    topology::{Servers, on_server},
 };
 use crate::{
     backend::{
@@ -354,8 +354,24 @@ impl Extras for Redis {
         true
     }
 
-    fn write_key<'a>(&'a self, key: &'a Key, write: Write) -> Option<Reply<'a, ()>> {
-        Some(Box::pin(time_round_trip("invalidate", self.0.write(key, write), label)))
+    fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {
+        Box::pin(async move {
+            let fit_one_script =
+                || keys.len() == 1 || matches!(&*self.0.servers, Servers::Single(server) if server.leases.can_batch());
+            if !fit_one_script() {
+                return None;
+            }
+
+            let send = async {
+                let result = self.0.write(keys, write).await;
+                if let (Err(failure), Servers::Single(server)) = (&result, &*self.0.servers) {
+                    server.leases.stops_batches(failure);
+                }
+                Ok(result?)
+            };
+            let result = time_round_trip("invalidate", send, label).await;
+            (result.is_ok() || fit_one_script()).then_some(result)
+        })
     }
 
     fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<Reply<'a, ()>> {

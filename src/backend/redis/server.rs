@@ -626,16 +626,26 @@ impl Server {
         number(&connection.run(&script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
     }
 
-    /// Returns the fence of the invalidation, or `None` if the write has only restarted its window.
-    pub(super) async fn write(&self, key: &Key, write: Write) -> Result<Option<Fence>, Failure> {
-        self.local.known.remove(key.digest());
-        let (name, state) = self.local.names.record_and_state(key);
+    /// Returns the fence of each invalidation, or none if the write has only restarted the window of that key.
+    pub(super) async fn write(&self, keys: &[Key], write: Write) -> Result<Vec<Fence>, Failure> {
+        let mut names = Vec::with_capacity(2 * keys.len());
+        for key in keys {
+            self.local.known.remove(key.digest());
+            let (name, state) = self.local.names.record_and_state(key);
+            names.extend([name, state]);
+        }
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+
         let scope = self.scope_of_copies();
         let kind = [b'0' + write.kind as u8];
         let window = micros(write.window());
-        let args = [self.local.names.channel().as_bytes(), scope.as_bytes(), &key.digest().0, &kind, window.as_bytes()];
-        let reply = self.commands.run(&script::WRITE.call(&[&name, &state], &args)).await?;
-        Ok(Some(Fence(number(&reply, 0)?)).filter(|fence| *fence > Fence::NONE))
+        let digests: Vec<_> = keys.iter().map(Key::digest).collect();
+        let mut args = vec![self.local.names.channel().as_bytes(), scope.as_bytes(), &kind, window.as_bytes()];
+        args.extend(digests.iter().map(|digest| &digest.0[..]));
+
+        let connection = if keys.len() > 1 { &self.commands.for_batch() } else { &*self.commands };
+        let reply = connection.run(&script::WRITE.call(&names, &args)).await?;
+        (0..keys.len()).map(|index| number(&reply, index).map(Fence)).collect()
     }
 
     /// Returns the fence of the record.

@@ -1,6 +1,7 @@
 //! A `Group` as handlers use it.
 
 mod borrowed;
+mod commits;
 mod derived;
 mod hedges;
 mod parked;

@@ -112,15 +112,9 @@ async fn commit_shows_after_its_client_has_left() {
     let commits = fleet.hold(COMMITS).await;
     let writer = fleet.burst(1, PUT, NOTE, "new");
     fleet.until_blocked(1).await;
-    let loads = fleet.count("loads").await;
     fleet.leave(writer).await;
+    until_reloaded(&fleet, NOTE).await;
 
-    // The old row is cached again, so a single removal at the drop would not be enough.
-    let is_reloaded = async || {
-        assert_eq!(read_both(&fleet, NOTE).await, ["200 old"; 2]);
-        fleet.count("loads").await > loads
-    };
-    until(true, is_reloaded).await;
     commits.release().await;
     until(true, async || read_both(&fleet, NOTE).await == ["200 new"; 2]).await;
 
@@ -166,24 +160,48 @@ async fn commit_shows_after_sigterm() {
     }
 }
 
-/// Fails if the purge is lost with the writer's client, or with a process that does not wait for the task.
+/// Caches the old row again while a commit waits, so that a single invalidation is not enough.
+async fn until_reloaded(fleet: &Fleet, path: &str) {
+    let loads = fleet.count("loads").await;
+    let is_reloaded = async || {
+        assert_eq!(fleet.replicas[1].send(MEMBER, GET, path, "").await, "200 old");
+        fleet.count("loads").await > loads
+    };
+    until(true, is_reloaded).await;
+}
+
+/// Fails if the purge is lost with the writer's client, or is not repeated.
 #[tokio::test]
 async fn list_is_purged_after_its_writer_has_left() {
-    for terminates in [false, true] {
-        let mut fleet = with_old_note("lists").await;
-        assert_eq!(read_both(&fleet, LIST).await, ["200 old"; 2]);
+    let fleet = with_old_note("lists").await;
+    assert_eq!(read_both(&fleet, LIST).await, ["200 old"; 2]);
 
-        let commits = fleet.hold(COMMITS).await;
-        let writer = fleet.burst(1, PUT, LIST, "new");
-        fleet.until_blocked(1).await;
-        fleet.leave(writer).await;
-        if terminates {
-            fleet.replicas[0].stop_server().await;
-            // `drain` alone would return before the purge is sent.
-            fleet.link.delay(500 * MS);
-        }
+    let commits = fleet.hold(COMMITS).await;
+    let writer = fleet.burst(1, PUT, LIST, "new");
+    fleet.until_blocked(1).await;
+    fleet.leave(writer).await;
+    until_reloaded(&fleet, LIST).await;
 
-        commits.release().await;
-        until("200 new".to_owned(), async || fleet.replicas[1].send(MEMBER, GET, LIST, "").await).await;
-    }
+    commits.release().await;
+    until(true, async || read_both(&fleet, LIST).await == ["200 new"; 2]).await;
+}
+
+/// Fails if a write sends nothing before its commit has returned.
+#[tokio::test]
+async fn commit_shows_after_its_process_was_killed() {
+    let mut fleet = with_old_note("notes").await;
+    assert_eq!(read_both(&fleet, NOTE).await, ["200 old"; 2]);
+    let records = async || fleet.redis.run::<Vec<String>>(&["KEYS", "*}:r"]).await.len();
+    until(1, records).await;
+
+    let commits = fleet.hold(COMMITS).await;
+    let mut writer = fleet.burst(1, PUT, NOTE, "new");
+    fleet.until_blocked(1).await;
+    until(0, records).await;
+    fleet.replicas[0].process.kill().await.unwrap();
+    writer.shutdown().await;
+
+    commits.release().await;
+    until(1, async || fleet.number("SELECT count(*) FROM stored WHERE text = 'new'").await).await;
+    assert_eq!(fleet.replicas[1].send(MEMBER, GET, NOTE, "").await, "200 new");
 }

@@ -51,7 +51,6 @@ async fn main() -> Result<(), BoxError> {
     let flags = Flags::parse();
     let redis = Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).connect(&flags.redis).await?;
     let pool = PgPoolOptions::new().max_connections(5).acquire_timeout(2 * PATIENCE).connect_lazy(&flags.postgres)?;
-    let tasks = TaskTracker::new();
 
     let mut terminate = signal(SignalKind::terminate())?;
     let stop = async move {
@@ -75,11 +74,11 @@ async fn main() -> Result<(), BoxError> {
             redis.drain(PATIENCE).await;
         }
         Recipe::Lists => {
-            serve(list_routes(pool.clone(), redis.clone(), tasks.clone()), stop).await?;
-            lists::finish(&tasks, &redis).await;
+            serve(list_routes(pool.clone(), redis.clone()), stop).await?;
+            redis.drain(PATIENCE).await;
         }
         Recipe::Sale => {
-            let shop = sale::Shop { pool: pool.clone(), redis, tasks };
+            let shop = sale::Shop { pool: pool.clone(), redis, tasks: TaskTracker::new() };
             serve(Router::new().route("/items/{id}", post(sale::buy)).with_state(shop.clone()), stop).await?;
             sale::finish(&shop).await;
         }
@@ -96,10 +95,11 @@ async fn login(mut request: Request) -> Request {
 }
 
 /// `/list` shows the texts of all notes, and a `PUT` changes all of them.
-fn list_routes(pool: PgPool, redis: Redis, tasks: TaskTracker) -> Router {
-    let notes = Group::new(redis.clone(), "notes").ttl(10 * PATIENCE);
+fn list_routes(pool: PgPool, redis: Redis) -> Router {
+    let notes = Group::new(redis.clone(), "notes").keyed().ttl(10 * PATIENCE);
     let pages = Group::<String>::new(redis, "lists").ttl(10 * PATIENCE).tags(|_| ["lists"]);
     let reader = pool.clone();
+    let written = pages.clone();
 
     let show = async move || {
         let select = || query_scalar("SELECT string_agg(text, ',') FROM notes").fetch_one(&reader);
@@ -108,7 +108,7 @@ fn list_routes(pool: PgPool, redis: Redis, tasks: TaskTracker) -> Router {
     let save = async move |text: String| {
         let mut tx = pool.begin().await.unwrap();
         query("UPDATE stored SET text = $1").bind(text).execute(&mut *tx).await.unwrap();
-        lists::commit_note(&tasks, notes, Uuid::nil(), tx).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+        lists::commit_note(&notes, &written, Uuid::nil(), tx).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
     };
     Router::new().route("/list", get(show).put(save))
 }

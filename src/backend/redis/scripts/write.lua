@@ -1,14 +1,12 @@
--- Applies a write to a primary key and its variants, and opens its window. The model is `protocol::writes`.
+-- Applies a write to primary keys and their variants, and opens its window. The model is `protocol::writes`.
 --
--- Returns the fence of the invalidation, or 0 if the write only continues a series.
-
-local record_key, state_key = KEYS[1], KEYS[2]
+-- KEYS has the record and the state of each key, and ARGV ends with their digests.
+-- Returns for each key the fence of the invalidation, or 0 if the write only continues a series.
 
 local channel_prefix = ARGV[1]
 local scope = ARGV[2]            -- see copies.lua
-local digest = ARGV[3]
-local kind = tonumber(ARGV[4])
-local window = tonumber(ARGV[5]) -- us
+local kind = tonumber(ARGV[3])
+local window = tonumber(ARGV[4]) -- us
 
 -- The positions in the field LAST_WRITES, which has 8 bytes for each time. The first four are the kinds of write. The
 -- others are the starts of the last two series of writes of unknown outcome.
@@ -19,12 +17,9 @@ local TIMES_FORMAT = '>I8I8I8I8I8I8'
 local GRACE, MAX_SPANS = 1000000, 8
 
 local now = server_time()
-local epoch, _, removed_up_to, last_writes = read_variant_epoch(state_key)
-local has_times = last_writes and #last_writes == 48
-local times = has_times and { struct.unpack(TIMES_FORMAT, last_writes) } or { 0, 0, 0, 0, 0, 0 }
 
 -- Adds the times of two writes to the spans in a field. Skips a time that is 0, or that the spans already cover.
-local function add_to_spans(field, earlier, latest)
+local function add_to_spans(state_key, field, earlier, latest)
   local spans = {}
   local stored = redis.call('HGET', state_key, field) or ''
   for position = 1, #stored - 15, 16 do
@@ -47,46 +42,58 @@ local function add_to_spans(field, earlier, latest)
   redis.call('HSET', state_key, field, table.concat(spans))
 end
 
-local fence, record_left = 0, 0
-local continues_series = kind == UNKNOWN and now < times[UNKNOWN] + GRACE
-if continues_series then
-  -- A full server accepts this first write, and then all others.
-  redis.call('HDEL', state_key, NO_FIELD)
-  times[kind] = math.max(now, times[kind])
-else
-  local is_expiry = kind == EXPIRED or kind == UNKNOWN
-  local target = { record_key = record_key, state_key = state_key, digest = digest, is_expiry = is_expiry }
-  local record
-  fence, record = invalidate(target, now, channel_prefix, scope)
+local function write(record_key, state_key, digest)
+  local epoch, _, removed_up_to, last_writes = read_variant_epoch(state_key)
+  local has_times = last_writes and #last_writes == 48
+  local times = has_times and { struct.unpack(TIMES_FORMAT, last_writes) } or { 0, 0, 0, 0, 0, 0 }
 
-  -- The spans may lack the previous write, because a stored state may have it only in LAST_WRITES.
-  local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
-  if record and record.is_expired and not last_writes then
-    -- The state was evicted, so the record may have expired as soon as its work began.
-    earlier = record.fence
-  end
+  local fence, record_left = 0, 0
+  local continues_series = kind == UNKNOWN and now < times[UNKNOWN] + GRACE
+  if continues_series then
+    -- A full server accepts this first write, and then all others.
+    redis.call('HDEL', state_key, NO_FIELD)
+    times[kind] = math.max(now, times[kind])
+  else
+    local is_expiry = kind == EXPIRED or kind == UNKNOWN
+    local target = { record_key = record_key, state_key = state_key, digest = digest, is_expiry = is_expiry }
+    local record
+    fence, record = invalidate(target, now, channel_prefix, scope)
 
-  times[kind] = fence
-  local has_variants = epoch < math.huge
-  if has_variants then
-    -- The new epoch serves as the time of the write, because no record of a variant has a greater fence.
-    times[kind] = read_variant_epoch(state_key)
+    -- The spans may lack the previous write, because a stored state may have it only in LAST_WRITES.
+    local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
+    if record and record.is_expired and not last_writes then
+      -- The state was evicted, so the record may have expired as soon as its work began.
+      earlier = record.fence
+    end
+
+    times[kind] = fence
+    local has_variants = epoch < math.huge
+    if has_variants then
+      -- The new epoch serves as the time of the write, because no record of a variant has a greater fence.
+      times[kind] = read_variant_epoch(state_key)
+      if is_expiry then
+        redis.call('HSET', state_key, EXPIRY_EPOCH, digits(times[kind]), REMOVAL_EPOCH, digits(removed_up_to))
+      end
+    end
+
+    if kind == UNKNOWN then
+      times[SERIES], times[EARLIER_SERIES] = times[kind], times[SERIES]
+    end
     if is_expiry then
-      redis.call('HSET', state_key, EXPIRY_EPOCH, digits(times[kind]), REMOVAL_EPOCH, digits(removed_up_to))
+      add_to_spans(state_key, kind == UNKNOWN and UNKNOWN_SPANS or EXPIRY_SPANS, earlier, times[kind])
+      record_left = record and record.left or 0
     end
   end
 
-  if kind == UNKNOWN then
-    times[SERIES], times[EARLIER_SERIES] = times[kind], times[SERIES]
-  end
-  if is_expiry then
-    add_to_spans(kind == UNKNOWN and UNKNOWN_SPANS or EXPIRY_SPANS, earlier, times[kind])
-    record_left = record and record.left or 0
-  end
+  redis.call('HSET', state_key, LAST_WRITES, struct.pack(TIMES_FORMAT,
+    times[REMOVED], times[ACCEPTED], times[EXPIRED], times[UNKNOWN], times[SERIES], times[EARLIER_SERIES]))
+  -- An expired record needs the time of its expiry as long as it lives.
+  extend_ttl(state_key, now, now + math.max(window, record_left, 1000))
+  return fence
 end
 
-redis.call('HSET', state_key, LAST_WRITES, struct.pack(TIMES_FORMAT,
-  times[REMOVED], times[ACCEPTED], times[EXPIRED], times[UNKNOWN], times[SERIES], times[EARLIER_SERIES]))
--- An expired record needs the time of its expiry as long as it lives.
-extend_ttl(state_key, now, now + math.max(window, record_left, 1000))
-return fence
+local fences = {}
+for index = 1, #KEYS / 2 do
+  fences[index] = write(KEYS[2 * index - 1], KEYS[2 * index], ARGV[4 + index])
+end
+return fences
