@@ -9,7 +9,8 @@ use crate::key::KeyBuilder;
 /// Each part is stored with its kind and its length. `("ab", "c")` and `("a", "bc")` are therefore different keys, and so
 /// are `7` and `"7"`. The type of an integer does not matter: `7_u64` and `7_i32` are the same key.
 ///
-/// Implement it for an identifier of your own by forwarding to its content:
+/// Implement it for an identifier of your own by forwarding to its content. In a [typed](super::Group::keyed) group, that also needs
+/// [`KeyOf`](super::KeyOf).
 ///
 /// ```
 /// use tower_singleflight::{KeyBuilder, group::GroupKey};

@@ -9,14 +9,19 @@ mod parked;
 mod work;
 mod write;
 
-use std::{convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
+use std::{borrow::Cow, convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
 
 use thiserror::Error;
 use tokio::time::Instant;
 
-use super::{config::Config, key::GroupKey, unshared::Unshared};
+use super::{
+    config::Config,
+    key::GroupKey,
+    key_type::{AnyKey, KeyOf},
+    unshared::Unshared,
+};
 use crate::{
-    backend::BackendError,
+    backend::{BackendError, Tag},
     engine::{
         Answer, BatchTicket, CallKind, Engine, LedKeys, NotLoaded, Read, Shared, SharedError, Source, Start,
         StoredValue, Uncoordinated, UsedTags, Work, WorkResult, limit_own_ttl, with_permit_in_task, work_is_gone,
@@ -29,6 +34,8 @@ use crate::{
 ///
 /// All callers of a key receive the result of that execution, which prevents a cache stampede. With a [`ttl`](Self::ttl), the
 /// result is also cached for later callers.
+///
+/// `T` is the type of its values, and `K` that of its keys if it is [`keyed`](Self::keyed).
 ///
 /// An error is returned only to the caller whose work failed. One of the waiting callers then runs its own work, and if that
 /// fails too, all of them do. [`run_sharing_errors`](Self::run_sharing_errors) gives them the first error instead. To cache "not
@@ -45,10 +52,14 @@ use crate::{
 #[doc(alias = "coalesce")]
 #[doc(alias = "dedup")]
 #[doc(alias = "stampede")]
-pub struct Group<T> {
+pub struct Group<T, K = AnyKey> {
     pub(super) engine: Engine<T>,
     pub(super) config: Arc<Config<T>>,
+    pub(super) key_tags: Option<Arc<KeyTags<T, K>>>,
 }
+
+/// Returns the further tags of a value that depend on its key.
+type KeyTags<T, K> = dyn Fn(&K, &T) -> Vec<Tag> + Send + Sync;
 
 /// The method through which a call came, with what it does about errors.
 enum Run<E> {
@@ -113,19 +124,19 @@ struct Miss<T> {
     is_retry: bool,
 }
 
-impl<T> Clone for Group<T> {
+impl<T, K> Clone for Group<T, K> {
     fn clone(&self) -> Self {
-        Self { engine: self.engine.clone(), config: Arc::clone(&self.config) }
+        Self { engine: self.engine.clone(), config: Arc::clone(&self.config), key_tags: self.key_tags.clone() }
     }
 }
 
-impl<T> fmt::Debug for Group<T> {
+impl<T, K> fmt::Debug for Group<T, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Group").field("config", &self.config).finish_non_exhaustive()
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Returns the value for `key` from the cache, from an execution that is already in flight, or by running `work`.
     ///
     /// The work may run in the caller's task or in another one, so it must not rely on the caller's task-local values. For work
@@ -152,7 +163,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// that its result can be cached, subject to [`max_detached`](Self::max_detached). Work that runs without coordination is
     /// cancelled with its caller, unless it holds a permit of [`max_executions`](Self::max_executions).
     #[doc(alias = "Do")]
-    pub async fn run<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
+    pub async fn run<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<T, E>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
@@ -174,14 +185,15 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// The same as for [`run`](Self::run).
-    pub async fn run_with_source<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<Shared<T>, E>
+    pub async fn run_with_source<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<Shared<T>, E>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        let shared = self.call(self.key(key), || async { work().await }, Run::Plain, None).await;
-        shared.inspect(|shared| self.note_use(&shared.value)).map_err(error_of_work)
+        let (group, key) = (self.for_key(&key), self.key(key));
+        let shared = group.call(key, || async { work().await }, Run::Plain, None).await;
+        shared.inspect(|shared| group.note_use(&shared.value)).map_err(error_of_work)
     }
 
     /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
@@ -218,7 +230,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// The same as for [`run`](Self::run).
     #[doc(alias = "try_get_with")]
-    pub async fn run_sharing_errors<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, Arc<E>>
+    pub async fn run_sharing_errors<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<T, Arc<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
@@ -228,8 +240,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             erase: |error: &Arc<E>| Arc::clone(error) as _,
             restore: |error| error.downcast().ok(),
         };
-        let shared = self.call(self.key(key), || async { work().await.map_err(Arc::new) }, kind, None).await;
-        shared.map(|shared| shared.value).inspect(|value| self.note_use(value)).map_err(error_of_work)
+        let (group, key) = (self.for_key(&key), self.key(key));
+        let shared = group.call(key, || async { work().await.map_err(Arc::new) }, kind, None).await;
+        shared.map(|shared| shared.value).inspect(|value| group.note_use(value)).map_err(error_of_work)
     }
 
     /// Returns a hit, or the result of a flight. `work` is called within the driver of the flight, hence must not panic.
@@ -380,11 +393,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn get(&self, key: impl GroupKey) -> Result<Option<Shared<T>>, BackendError> {
+    pub async fn get(&self, key: impl KeyOf<K>) -> Result<Option<Shared<T>>, BackendError> {
         if self.unshared().is_some() {
             return Ok(None);
         }
-        Ok(self.engine.get(&self.key(key)).await?.inspect(|shared| self.note_use(&shared.value)))
+        let (group, key) = (self.for_key(&key), self.key(key));
+        Ok(group.engine.get(&key).await?.inspect(|shared| group.note_use(&shared.value)))
     }
 
     /// Lets the layer around a handler check that its response has the tags of this value.
@@ -395,6 +409,15 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Returns `None` in the mode "on".
     fn unshared(&self) -> Option<Unshared<'_, T>> {
         Unshared::of(&self.engine, &self.config)
+    }
+
+    /// Returns the group for one call. The engine asks only a value for its tags, so its function must already know the key.
+    fn for_key(&self, key: &impl KeyOf<K>) -> Cow<'_, Self> {
+        let Some(key_tags) = self.key_tags.clone() else { return Cow::Borrowed(self) };
+        let key = key.to_key();
+        let value_tags = Arc::clone(&self.engine.tags);
+        let engine = self.engine.clone().with_tags(move |value| [value_tags(value), key_tags(&key, value)].concat());
+        Cow::Owned(Self { engine, config: Arc::clone(&self.config), key_tags: None })
     }
 
     pub(super) fn key(&self, key: impl GroupKey) -> Key {

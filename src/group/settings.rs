@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{config::Config, run::Group};
+use super::{config::Config, key::GroupKey, run::Group};
 use crate::{
     backend::{Backend, WriteKind},
     codec::{Codec, CodecError},
@@ -32,9 +32,38 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         let monitor = Arc::clone(&backend.process_state().codec_monitor);
         let codec = MonitoredCodec { codec, group: label.as_ref().into(), monitor };
         let engine = Engine::new(backend.into_any_backend(), Arc::new(codec), &label);
-        Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())) }
+        Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())), key_tags: None }
     }
 
+    /// Gives the group a type of key, so that a key of another shape does not compile. Default: each call may pass any [`GroupKey`].
+    ///
+    /// Calls then take any [value that serves](super::KeyOf) for a `K`, such as `&str` for `String`. The stored keys stay the same, so you can
+    /// add this in a rolling deploy.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() {
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// let boards: Group<Vec<u64>, (u32, String)> = Group::new(Memory::new(), "boards").keyed();
+    /// boards.invalidate((2, "python")).await.unwrap();
+    /// # }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    ///
+    /// A part of that key would invalidate nothing:
+    ///
+    /// ```compile_fail,E0277
+    /// # async fn example(boards: tower_singleflight::Group<Vec<u64>, (u32, String)>) {
+    /// boards.invalidate(2).await.unwrap();
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn keyed<K: GroupKey + Send + Sync + 'static>(self) -> Group<T, K> {
+        Group { engine: self.engine, config: self.config, key_tags: None }
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     pub(super) fn set(mut self, set: impl FnOnce(&mut Config<T>)) -> Self {
         set(Arc::make_mut(&mut self.config));
         self
@@ -317,7 +346,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Group<Option<T>> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<Option<T>, K> {
     /// Sets how long `None` is cached (negative caching), so that lookups of missing items do not all reach the database.
     /// Default: the same as for other values.
     ///

@@ -33,7 +33,7 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
     pub(super) async fn run<E>(&self, key: &Key, work: impl Future<Output = Result<T, E>>) -> Result<Shared<T>, E> {
         let mut monitored = self.engine.monitor.request(|| "");
         let mut execution = monitored.call_alone(self.mode.text());
-        let reporter = self.observe(key);
+        let reporter = self.observe(key, &self.engine.tags);
 
         let result = work.await;
         execution.set(ExecutionResult::of_bypass(&result));
@@ -43,11 +43,11 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
         result.map(|value| Shared { value, source: Source::Bypassed(self.mode) })
     }
 
-    /// Loads `ids` with one query, which counts its own execution.
+    /// Loads `ids` with one query, which counts its own execution. `locate` returns the key of an id, and the function for its tags.
     pub(super) async fn run_many<K, Fut, V, E>(
         &self,
         ids: Vec<K>,
-        key_of: impl Fn(&K) -> Key,
+        locate: impl Fn(&K) -> (Key, Arc<TagsOf<T>>),
         load: impl FnOnce(Vec<K>) -> Fut,
     ) -> Result<Vec<(K, T)>, E>
     where
@@ -57,7 +57,8 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
     {
         let start = |id: &K| {
             self.engine.monitor.request(|| "").set(|| Source::Bypassed(self.mode).into());
-            (id.clone(), self.observe(&key_of(id)))
+            let (key, tags) = locate(id);
+            (id.clone(), self.observe(&key, &tags))
         };
         let mut wanted: HashMap<_, _> = ids.iter().map(start).collect();
 
@@ -78,14 +79,14 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
         loaded
     }
 
-    fn observe(&self, key: &Key) -> Option<Reporter<ShadowedCall<T>>> {
+    fn observe(&self, key: &Key, tags: &Arc<TagsOf<T>>) -> Option<Reporter<ShadowedCall<T>>> {
         let rollout = &self.config.rollout;
         let shadow = rollout.shadow(self.mode, self.engine).filter(|_| rollout.sample.contains(|| key.canonical()))?;
         let call = ShadowedCall {
             key: shadow_key(key),
             config: Arc::clone(self.config),
             codec: Arc::clone(&self.engine.codec),
-            tags: Arc::clone(&self.engine.tags),
+            tags: Arc::clone(tags),
         };
         shadow.observe(call, shadow.monitor.route("", true), &self.config.options)
     }

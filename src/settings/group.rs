@@ -30,7 +30,7 @@ section! {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
     #[must_use]
     pub fn settings(self, settings: &GroupSettings) -> Self {

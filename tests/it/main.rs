@@ -10,6 +10,7 @@ mod group_codec_failures;
 mod group_cycles;
 mod group_errors;
 mod group_faults;
+mod group_keys;
 mod group_settle;
 mod group_slow;
 mod group_tags;

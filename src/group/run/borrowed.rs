@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::Lifetimes,
     engine::{CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, limit_own_ttl, without_permit, work_is_gone},
-    group::key::GroupKey,
+    group::key_type::KeyOf,
     key::Key,
 };
 
@@ -64,7 +64,7 @@ impl<T> Drop for Reply<T> {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Like [`run`](Self::run), but the work runs in the caller's task, so it can borrow, and sees the caller's task-local values and
     /// span. Both methods share their flights and values.
     ///
@@ -73,7 +73,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # use tower_singleflight::Group;
     /// # struct Pool;
     /// # async fn load_user(_: &Pool, id: u64) -> io::Result<String> { Ok(id.to_string()) }
-    /// async fn user(users: &Group<String>, pool: &Pool, id: u64) -> io::Result<String> {
+    /// async fn user(users: &Group<String, u64>, pool: &Pool, id: u64) -> io::Result<String> {
     ///     users.run_borrowed(id, || load_user(pool, id)).await
     /// }
     /// ```
@@ -108,23 +108,23 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// timeout, so if it leaves too, the next new caller starts at once beside the running work. If the work takes longer than callers
     /// wait, nothing is ever cached, and the log recommends `run`.
     #[doc(alias = "get_with")]
-    pub async fn run_borrowed<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, E>
+    pub async fn run_borrowed<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<T, E>
     where
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        let key = self.key(key);
-        let value = if let Some(unshared) = self.unshared() {
+        let (group, key) = (self.for_key(&key), self.key(key));
+        let value = if let Some(unshared) = group.unshared() {
             Box::pin(unshared.run(&key, async { work().await })).await?.value
-        } else if let Some(hit) = self.local_hit(&key, CallKind::Borrowed) {
+        } else if let Some(hit) = group.local_hit(&key, CallKind::Borrowed) {
             hit.value
         } else {
-            match self.read(&key, CallKind::Borrowed).await {
+            match group.read(&key, CallKind::Borrowed).await {
                 ControlFlow::Break(hit) => hit.value,
-                ControlFlow::Continue(miss) => Box::pin(self.coalesce_borrowed(&key, miss, work)).await?,
+                ControlFlow::Continue(miss) => Box::pin(group.coalesce_borrowed(&key, miss, work)).await?,
             }
         };
-        self.note_use(&value);
+        group.note_use(&value);
         Ok(value)
     }
 

@@ -12,7 +12,7 @@ use super::Group;
 use crate::{
     backend::{ProcessState, WriteKind},
     engine::{Changed, Doubted},
-    group::key::GroupKey,
+    group::key_type::KeyOf,
     monitor::invalidation,
 };
 
@@ -24,8 +24,8 @@ tokio::task_local! {
 }
 
 /// A write that the database may commit. If it is dropped before its end, its outcome is unknown.
-struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
-    group: &'a Group<T>,
+struct OpenWrite<'a, T: Clone + Send + Sync + 'static, K> {
+    group: &'a Group<T, K>,
     /// The keys in all versions, or the tags. `None` if there are none, and after the end.
     changed: Option<Changed>,
     /// The number of keys that the caller has named. Tags have their own metric.
@@ -37,7 +37,7 @@ struct OpenWrite<'a, T: Clone + Send + Sync + 'static> {
     _attached: TaskTrackerToken,
 }
 
-impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
+impl<T: Clone + Send + Sync + 'static, K> OpenWrite<'_, T, K> {
     fn after_commit(&self) -> WriteKind {
         let kind = self.group.config.write_kind;
         if kind.removes() { WriteKind::Accepted } else { kind }
@@ -74,7 +74,7 @@ impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
         is_acknowledged
     }
 
-    fn doubt(&self, changed: &Changed, runtime: &Handle) -> impl Future<Output = Option<bool>> + use<T> {
+    fn doubt(&self, changed: &Changed, runtime: &Handle) -> impl Future<Output = Option<bool>> + use<T, K> {
         let Group { engine, config, .. } = self.group;
         (0..self.count).for_each(|_| invalidation("unknown_outcome"));
         if self.has_committed {
@@ -85,7 +85,7 @@ impl<T: Clone + Send + Sync + 'static> OpenWrite<'_, T> {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Drop for OpenWrite<'_, T> {
+impl<T: Clone + Send + Sync + 'static, K> Drop for OpenWrite<'_, T, K> {
     fn drop(&mut self) {
         if let Some(changed) = self.changed.take()
             && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
@@ -100,7 +100,7 @@ fn report_commit() {
     let _ = HAS_COMMITTED.try_with(|enclosing| enclosing.set(true));
 }
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Runs a database write and invalidates `key` on all replicas, as in `users.write(id, tx.commit()).await?`.
     ///
     /// **`future` must include the commit.** It may borrow, runs in the caller's task, and its result is returned unchanged. Unlike a
@@ -149,7 +149,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     ///
     /// Dropping this drops `future`, and the value expires as described above. That holds even before the first poll, because `future` may
     /// be the handle of a task that is already running.
-    pub fn write<Fut, R, E>(&self, key: impl GroupKey, future: Fut) -> impl Future<Output = Result<R, E>>
+    pub fn write<Fut, R, E>(&self, key: impl KeyOf<K>, future: Fut) -> impl Future<Output = Result<R, E>>
     where
         Fut: Future<Output = Result<R, E>>,
     {
@@ -190,7 +190,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// The same as for [`write`](Self::write), for each key.
     pub fn write_many<Fut, R, E>(
         &self,
-        keys: impl IntoIterator<Item: GroupKey>,
+        keys: impl IntoIterator<Item: KeyOf<K>>,
         future: Fut,
     ) -> impl Future<Output = Result<R, E>>
     where

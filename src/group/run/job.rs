@@ -6,9 +6,9 @@ use std::sync::{
 };
 
 use super::{Group, Run, StrictError};
-use crate::group::key::GroupKey;
+use crate::group::key_type::KeyOf;
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
     /// the result is stored.
     ///
@@ -42,7 +42,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// While 256 jobs run without a caller, new ones are refused with
     /// [`Uncoordinated::Overloaded`](crate::group::Uncoordinated::Overloaded). Groups with the same `T` on clones of the same backend
     /// handle are counted together. An explicit [`max_detached`](Self::max_detached) instead cancels the jobs above its limit.
-    pub async fn run_strict<F, Fut, E>(&self, key: impl GroupKey, work: F) -> Result<T, StrictError<E>>
+    pub async fn run_strict<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<T, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
@@ -54,8 +54,9 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
             has_started.store(true, Ordering::Relaxed);
             work().await
         };
-        match self.call(self.key(key), work, Run::Strict, None).await {
-            Ok(shared) => Ok(shared.value).inspect(|value| self.note_use(value)),
+        let (group, key) = (self.for_key(&key), self.key(key));
+        match group.call(key, work, Run::Strict, None).await {
+            Ok(shared) => Ok(shared.value).inspect(|value| group.note_use(value)),
             Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
             Err(error) => Err(error),
         }

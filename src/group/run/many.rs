@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::{Group, Run, error_of_work};
 use crate::{
     engine::{CallKind, LedKeys, NotLoaded, Query, QueryStart, RecentWrite, resume, with_permit},
-    group::key::GroupKey,
+    group::{key::GroupKey, key_type::KeyOf},
     monitor::{ExecutionResult, in_current_span},
     sync::lock,
 };
@@ -23,7 +23,7 @@ const MAX_BATCH: usize = 32_768;
 /// The number of queries of a batch that are coalesced. A further one is for its own caller, who has waited long enough.
 const COALESCED_QUERIES: usize = 2;
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Returns the values for many IDs, loading all the missing ones with one batch query.
     ///
     /// Each ID is coalesced like a key of [`run`](Self::run). `load` is called with the IDs that are neither cached nor being
@@ -65,16 +65,16 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// Cancel safe. A query that has started continues, as in [`run`](Self::run).
-    pub async fn run_many<K, F, Fut, V, E>(
+    pub async fn run_many<Id, F, Fut, V, E>(
         &self,
-        ids: impl IntoIterator<Item = K>,
+        ids: impl IntoIterator<Item = Id>,
         mut load: F,
-    ) -> Result<HashMap<K, T>, E>
+    ) -> Result<HashMap<Id, T>, E>
     where
-        K: GroupKey + Clone + Eq + Hash + Send + 'static,
-        F: FnMut(Vec<K>) -> Fut + Send + 'static,
+        Id: KeyOf<K> + Clone + Eq + Hash + Send + 'static,
+        F: FnMut(Vec<Id>) -> Fut + Send + 'static,
         Fut: Future<Output = Result<V, E>> + Send + 'static,
-        V: IntoIterator<Item = (K, T)> + 'static,
+        V: IntoIterator<Item = (Id, T)> + 'static,
         E: Send + 'static,
     {
         let monitor = self.engine.monitor.clone();
@@ -107,13 +107,14 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         };
 
         let mut known = HashSet::new();
-        let mut ids: Vec<K> = ids.into_iter().filter(|id| known.insert(id.clone())).collect();
+        let mut ids: Vec<Id> = ids.into_iter().filter(|id| known.insert(id.clone())).collect();
         let mut values = HashMap::with_capacity(ids.len());
         while !ids.is_empty() {
-            let mut missing: Vec<K> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
+            let mut missing: Vec<Id> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
             if let Some(unshared) = self.unshared() {
                 let query = |ids| lock(&without_permit)(ids);
-                values.extend(unshared.run_many(missing, |id| self.key(id), query).await?);
+                let locate = |id: &Id| (self.key(id), Arc::clone(&self.for_key(id).engine.tags));
+                values.extend(unshared.run_many(missing, locate, query).await?);
                 continue;
             }
             for _ in 0..COALESCED_QUERIES {
@@ -123,7 +124,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 }
             }
             if !missing.is_empty() {
-                let wanted: HashSet<K> = missing.iter().cloned().collect();
+                let wanted: HashSet<Id> = missing.iter().cloned().collect();
                 let loaded = match next_query(None)(missing).await {
                     Ok(loaded) => loaded,
                     Err(error) => self.stand_ins(wanted.clone()).await.ok_or(error)?,
@@ -131,12 +132,12 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
                 values.extend(loaded.into_iter().filter(|(id, _)| wanted.contains(id)));
             }
         }
-        values.values().for_each(|value| self.note_use(value));
+        values.iter().for_each(|(id, value)| self.for_key(id).note_use(value));
         Ok(values)
     }
 
     /// Returns the expired values that replace a failed query, if each id has one.
-    async fn stand_ins<K: GroupKey>(&self, ids: HashSet<K>) -> Option<Vec<(K, T)>> {
+    async fn stand_ins<Id: GroupKey>(&self, ids: HashSet<Id>) -> Option<Vec<(Id, T)>> {
         let mut values = Vec::new();
         for id in ids {
             let key = self.key(&id);
@@ -147,17 +148,17 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Adds the values of `ids`, with one call of `load` at most. Returns the ids that this caller had to load after that call had started.
-    async fn coalesce_batch<K, Fut, V, E>(
+    async fn coalesce_batch<Id, Fut, V, E>(
         &self,
-        ids: Vec<K>,
-        load: impl FnOnce(Vec<K>) -> Fut + Send + 'static,
+        ids: Vec<Id>,
+        load: impl FnOnce(Vec<Id>) -> Fut + Send + 'static,
         start: Option<QueryStart>,
-        values: &mut HashMap<K, T>,
-    ) -> Result<Vec<K>, E>
+        values: &mut HashMap<Id, T>,
+    ) -> Result<Vec<Id>, E>
     where
-        K: GroupKey + Clone + Eq + Hash + Send + 'static,
+        Id: KeyOf<K> + Clone + Eq + Hash + Send + 'static,
         Fut: Future<Output = Result<V, E>> + Send + 'static,
-        V: IntoIterator<Item = (K, T)> + 'static,
+        V: IntoIterator<Item = (Id, T)> + 'static,
         E: Send + 'static,
     {
         let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
@@ -165,7 +166,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
         // Another thread can run the first call before the last one has its ticket.
         let begins = query.ticket();
         for id in ids {
-            let group = self.clone();
+            let group = self.for_key(&id).into_owned();
             let loader = loader.clone();
             let ticket = query.next_ticket().await;
             calls.spawn(LedKeys::current().carry(in_current_span(async move {

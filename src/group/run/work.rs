@@ -15,7 +15,7 @@ use crate::{
 /// The expired value that replaces the error of some work, or else that error.
 type Failure<T, E> = Result<Arc<StoredValue<T>>, E>;
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Returns the work for the flight, and the channel on which its failure goes past the flight to its own caller.
     pub(super) fn flight_work<F, Fut, E>(
         &self,

@@ -1,16 +1,16 @@
 //! The calls that replace, invalidate and purge values.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::Group;
 use crate::{
     backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
-    group::key::GroupKey,
+    group::{key::GroupKey, key_type::KeyOf},
     key::Key,
     monitor::invalidation,
 };
 
-impl<T: Clone + Send + Sync + 'static> Group<T> {
+impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Deletes the cached value for `key` on all replicas. The result of work already in flight is neither cached nor shared with
     /// later callers.
     ///
@@ -28,7 +28,7 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the invalidation continues.
-    pub async fn invalidate(&self, key: impl GroupKey) -> Result<(), BackendError> {
+    pub async fn invalidate(&self, key: impl KeyOf<K>) -> Result<(), BackendError> {
         let kind = self.config.write_kind;
         invalidation("application");
         let others = self.write_other_versions(&key, kind);
@@ -51,9 +51,10 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the value may or may not be stored.
-    pub async fn put(&self, key: impl GroupKey, value: &T) -> Result<(), BackendError> {
+    pub async fn put(&self, key: impl KeyOf<K>, value: &T) -> Result<(), BackendError> {
         let others = self.write_other_versions(&key, WriteKind::Removed);
-        self.replace(self.key(key), value).await.and(others.await)?;
+        let (group, key) = (self.for_key(&key), self.key(key));
+        group.replace(key, value).await.and(others.await)?;
         self.engine.process_state().wait_for_near_caches().await;
         Ok(())
     }
@@ -82,11 +83,11 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     }
 
     /// Starts the invalidations of `key` under the other versions. The future waits for them.
-    fn write_other_versions<K: GroupKey>(
+    fn write_other_versions<Q: GroupKey>(
         &self,
-        key: &K,
+        key: &Q,
         kind: WriteKind,
-    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K> {
+    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K, Q> {
         let write = self.config.options.write(kind);
         let started: Vec<_> = self.keys_in_other_versions(key).map(|key| self.engine.write(&key, write)).collect();
         async move {
@@ -123,8 +124,36 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        let tags = move |value: &T| tags(value).into_iter().map(|name| Tag::new(name.as_ref())).collect();
-        self.engine = self.engine.with_tags(tags);
+        self.engine = self.engine.with_tags(move |value| hashed(tags(value)));
+        self
+    }
+
+    /// Sets further [tags](Self::tags) of a value, which may depend on its key. The group must be [`keyed`](Self::keyed). Default: none.
+    ///
+    /// ```
+    /// # #[cfg(feature = "json")]
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # use std::time::Duration;
+    /// # use tower_singleflight::{Group, backend::Memory};
+    /// // A task has a board for each language, and a write knows only the task.
+    /// let boards = Group::<Vec<u64>>::new(Memory::new(), "boards")
+    ///     .keyed::<(u32, String)>()
+    ///     .ttl(Duration::from_secs(60))
+    ///     .tags_with_key(|(task, _language), _scores| [format!("task:{task}")]);
+    ///
+    /// boards.put((2, "python"), &vec![90, 70]).await?;
+    /// boards.purge_tag("task:2").await?;
+    /// assert_eq!(boards.get((2, "python")).await?, None);
+    /// # Ok(()) }
+    /// # #[cfg(not(feature = "json"))] fn main() {}
+    /// ```
+    #[must_use]
+    pub fn tags_with_key<I>(mut self, tags: impl Fn(&K, &T) -> I + Send + Sync + 'static) -> Self
+    where
+        K: GroupKey,
+        I: IntoIterator<Item: AsRef<str>>,
+    {
+        self.key_tags = Some(Arc::new(move |key, value| hashed(tags(key, value))));
         self
     }
 
@@ -182,4 +211,8 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     pub async fn purge_all(&self) -> Result<(), BackendError> {
         self.engine.purge(Purge::All, WriteKind::Removed).await
     }
+}
+
+fn hashed(names: impl IntoIterator<Item: AsRef<str>>) -> Vec<Tag> {
+    names.into_iter().map(|name| Tag::new(name.as_ref())).collect()
 }

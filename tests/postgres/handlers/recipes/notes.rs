@@ -16,7 +16,8 @@ use uuid::Uuid;
 #[derive(Clone)]
 struct App {
     pool: PgPool,
-    notes: Group<Option<String>>, // any type with `Clone`, `Serialize` and `Deserialize`
+    /// The value is any type with `Clone`, `Serialize` and `Deserialize`, and the key has the bytes of a UUID.
+    notes: Group<Option<String>, [u8; 16]>,
 }
 
 /// Your login middleware adds this to each request.
@@ -24,8 +25,11 @@ struct App {
 pub(crate) struct UserId(pub(crate) i64);
 
 pub(crate) fn router(pool: PgPool, redis: Redis) -> Router {
-    let notes =
-        Group::new(redis, "notes").ttl(Duration::from_secs(600)).negative_ttl(Duration::from_secs(60)).hedge(true); // a client that retries does not wait for a hung query
+    let notes = Group::new(redis, "notes")
+        .keyed()
+        .ttl(Duration::from_secs(600))
+        .negative_ttl(Duration::from_secs(60))
+        .hedge(true); // a client that retries does not wait for a hung query
     Router::new().route("/notes/{id}", get(show).put(save)).with_state(App { pool, notes })
 }
 
