@@ -77,7 +77,7 @@ async fn only_the_cause_is_named() {
 
     let identity = Identity::new().ignore_header("authorization").partition_by(|_| None::<String>);
     send(&cached(layer().identity(identity)), get_with(URI, "authorization", "b")).await;
-    log.assert(&[&["WARN", "and no partition"]]);
+    log.assert(&[&["INFO", "and no partition"]]);
 }
 
 /// Fails if the log offers a setting, which would let a cache hit skip a permission check.

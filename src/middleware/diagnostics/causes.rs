@@ -91,9 +91,9 @@ fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts,
         match reason {
             BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
             BypassReason::Identity if identity.is_ignored_for_partition(name) => log_due!(
-                WARN ONCE, warnings, "partition", name;
-                "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: return one from \
-                 `Identity::partition_by`, and put the middleware that finds the user outside the layer"
+                INFO ONCE, warnings, "partition", name;
+                "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: if they should \
+                 share, return one from `Identity::partition_by`, and put the middleware that finds the user outside the layer"
             ),
             BypassReason::Identity if *name == COOKIE => {
                 identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie, guide));
