@@ -110,6 +110,7 @@ impl Site {
             let layer = configure(layer.ignore_extensions([std::any::type_name::<User>()]).ttl(LONG));
             let app = Router::new()
                 .route("/pages/{page}", get(show).put(write))
+                .route("/other/{page}", get(show))
                 .route("/lagging/{page}", get(show).layer(layer.clone().verify(0.0)))
                 .route("/edit", put(write))
                 .layer(layer.clone())
@@ -311,6 +312,50 @@ async fn personal_page_keeps_its_warning_and_its_entry() {
     }
 }
 
+/// The share would draw no hit here. Fails if a leak needs more than a few users, waits for an invalidation, or is used up by one client.
+#[tokio::test(start_paused = true)]
+async fn first_hits_across_a_credential_are_checked_and_reported_immediately() {
+    let user = |number: usize| Some(("cookie", format!("id={number}")));
+    for (path, others, replica, text) in [
+        ("/pages/menu", user as fn(_) -> _, 0, "may be personal"),
+        ("/pages/menu", user, 1, "may be personal"),
+        ("/pages/403", |_| None, 0, "refuses"),
+    ] {
+        let site = Site::new(|layer| layer.verify(1e-9)).await;
+        for _ in 0..50 {
+            site.get(0, "/pages/offers", user(100)).await;
+            site.get(replica, "/pages/offers", user(101)).await;
+            sleep(20 * MS).await;
+        }
+
+        site.get(0, path, user(0)).await;
+        for number in 1..=5 {
+            sleep(20 * MS).await;
+            site.get(replica, path, others(number)).await;
+        }
+        site.assert_found(text);
+    }
+}
+
+/// Fails if first checks have no end, are shared by routes, or are spent on guests, on the producer or where `verify` is off.
+#[tokio::test(start_paused = true)]
+async fn first_checks_cost_twenty_executions_for_each_route() {
+    let site = Site::new(|layer| layer.verify(1e-9)).await;
+    site.browse(2, "/pages/offers", Some("user-agent")).await;
+    for _ in 0..40 {
+        site.get(0, "/pages/own", Some(("cookie", "id=ada".into()))).await;
+        sleep(20 * MS).await;
+    }
+    site.browse(2, "/lagging/offers", Some("cookie")).await;
+    assert_eq!(site.take_executions(), 3);
+
+    site.browse(5, "/pages/offers", Some("cookie")).await;
+    assert_eq!(site.take_executions(), 2 * 20);
+    site.browse(5, "/other/offers", Some("cookie")).await;
+    assert_eq!(site.take_executions(), 1 + 2 * 20);
+    assert_eq!(site.findings(), [""; 0]);
+}
+
 /// Fails if the page of a user replaces that for visitors, on a page that is too quiet for a witness.
 #[tokio::test(start_paused = true)]
 async fn quiet_personal_page_is_never_published() {
@@ -466,6 +511,8 @@ async fn third_leak_is_named_despite_a_write_every_second() {
             let site =
                 Site::new(|layer| layer.verify(1.0).settle(settle).scope(|call| CLIENT.scope(CLIENT.get(), call)))
                     .await;
+            // Uses up the first checks, which report immediately.
+            site.browse(3, "/pages/offers", Some("cookie")).await;
             for _ in 0..3 {
                 assert_eq!(site.findings(), [""; 0], "{path}");
                 site.get(0, path, Some(("cookie", "id=ada".into()))).await;

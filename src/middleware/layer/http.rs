@@ -450,10 +450,12 @@ impl<M> SingleflightLayer<M> {
     /// stored or served. If the data has changed, the layer invalidates the key about 5 s later, and the next request refills it. See
     /// [checking the cache](crate::docs::observability#verify-cache-hits).
     ///
+    /// - **First hits.** On each route and replica, the first 20 clients whose hit crosses an ignored credential or cookie are
+    ///   checked whatever the share. A leak among those is reported immediately.
     /// - **Cost.** A check runs the handler once. A difference costs up to nine more executions and one refill, and later
-    ///   checks are skipped to pay for them. Over time, all of these stay below twice `share` of the hits. An invalidation
-    ///   also removes the other variants of the key, whose refills are not counted. Checks need a spare permit of
-    ///   `max_executions`, and pause while misses queue.
+    ///   checks are skipped to pay for them. Apart from the first hits, all of these stay below twice `share` of the hits
+    ///   over time. An invalidation also removes the other variants of the key, whose refills are not counted. Checks need
+    ///   a spare permit of `max_executions`, and pause while misses queue.
     /// - **Coverage.** Stale responses, `HEAD` and ranges are not checked, and responses within a `settle` window are
     ///   checked only for leaks. A 404 counts as changed data, and a failed check changes nothing.
     /// - **Leaks.** A personal response, a 401, a 403 or a clock invalidates nothing, because the refill could publish another

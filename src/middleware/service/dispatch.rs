@@ -46,7 +46,7 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
-        if let Some(chosen) = choose(context, &key) {
+        if let Some(chosen) = choose(context, &key, &head) {
             let request = InnerRequest::new(inner.clone(), head, body);
             return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), seen));
         }
@@ -108,7 +108,7 @@ where
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)
     {
-        chosen = choose(context, &key);
+        chosen = choose(context, &key, &head);
         if chosen.is_none()
             && let Some(response) = local_hit(context, &key, conditions, &head)
         {

@@ -31,6 +31,8 @@ pub(super) struct Check {
     pub(super) key: Key,
     pub(super) route: CheckedRoute,
     pub(super) sender: Sender,
+    /// It is one of the [first](Verifier::is_first_crossing) that cross a credential, which are not part of the share.
+    pub(super) is_first: bool,
     pub(super) request: Repeatable,
 }
 

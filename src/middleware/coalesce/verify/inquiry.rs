@@ -111,7 +111,7 @@ impl Inquiry {
 
         let finding = if testimony == Testimony::Personal {
             let leak = if self.is_refused { Finding::Refused } else { Finding::Personal };
-            if self.check.route.is_recurring(leak, self.record.stored_at) {
+            if self.check.route.is_recurring(leak, self.record.stored_at) || self.check.is_first {
                 self.check.route.report(leak, &self.difference);
                 // The open dispute keeps further checks of this record from counting it again immediately.
                 return sleep_until(self.opened + RACE).await;

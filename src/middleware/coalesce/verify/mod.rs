@@ -48,9 +48,13 @@ pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest
         return;
     }
     let sender = Sender::of(&request.head.headers, &config.identity);
-    let Some(turn) = verifier.start(&key, chosen, sender) else { return };
+    let is_first = !is_outage && verifier.is_first_crossing(context, &key, &request.head);
+    let Some(turn) = verifier.start(&key, chosen, sender, is_first) else { return };
+    if is_first {
+        route.note_first_check(sender);
+    }
 
-    let check = Check { context: Arc::clone(context), key, route, sender, request: Repeatable::of(&request) };
+    let check = Check { context: Arc::clone(context), key, route, sender, is_first, request: Repeatable::of(&request) };
     let task = Box::pin(async move {
         if let Some(inquiry) = compare(check, request, turn, is_outage).await {
             inquiry.run().await;
@@ -73,7 +77,9 @@ async fn compare(mut check: Check, request: Box<InnerRequest>, mut turn: Turn, i
     // A miss could read from the primary now, and the check must not compare that with a lagging standby.
     let may_lag = is_outage || stored.tags.is_provisional();
     let written = RecentWrite::assumed(config.limits.options.settle).filter(|_| may_lag);
-    Verifier::of(&context).charge();
+    if !check.is_first {
+        Verifier::of(&context).charge();
+    }
     let response = execute(&context, &check.key, request, written).await?;
 
     let found = Seen { sender: check.sender, digest: comparable(config, &response).digest() };

@@ -10,7 +10,10 @@ use tokio::time::Instant;
 
 use crate::{
     bounded::RouteTable,
-    middleware::{context::Context, request::route_name::route_name},
+    middleware::{
+        context::Context,
+        request::{route_name::route_name, sender::Sender},
+    },
     monitor::{Difference, Finding, VerifyMonitor},
     sync::lock,
 };
@@ -20,6 +23,9 @@ const RECURRING: u8 = 3;
 
 /// The time without a leak after which the count starts again, so that rare races do not add up in a long-lived process.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
+
+/// The number of senders whose first hit across an ignored credential is checked, whatever the share.
+const FIRST_CHECKS: usize = 20;
 
 pub(super) type CheckedRoutes = Mutex<RouteTable<Arc<Row>>>;
 
@@ -36,6 +42,8 @@ struct RouteHistory {
     has_clock: bool,
     /// A response has stayed the same for longer than one with a clock would.
     is_steady: bool,
+    /// The senders that have had one of the [`FIRST_CHECKS`].
+    first_senders: Vec<Sender>,
 }
 
 /// The recent leaks of one kind, including those that a write may explain.
@@ -52,6 +60,29 @@ pub(super) struct CheckedRoute {
     /// Other routes use the same row, because clients have invented too many.
     shares_row: bool,
     row: Arc<Row>,
+}
+
+/// Returns whether the route of a request still needs a first check of its sender. `crossing` is asked only while it needs any.
+pub(super) fn needs_first_check(
+    routes: &CheckedRoutes,
+    context: &Context,
+    head: &Parts,
+    crossing: impl FnOnce() -> Option<Sender>,
+) -> bool {
+    let (name, is_declared) = route_name(head, context.config.semantics);
+    let routes = lock(routes);
+    let row = routes.get(routes.label(&name, is_declared));
+    let is_done = |row: &Arc<Row>| {
+        let history = lock(&row.history);
+        history.first_senders.len() >= FIRST_CHECKS || history.is_personal || history.has_clock
+    };
+    if row.is_some_and(is_done) {
+        return false;
+    }
+
+    let row = row.cloned();
+    drop(routes);
+    crossing().is_some_and(|sender| row.is_none_or(|row| !lock(&row.history).first_senders.contains(&sender)))
 }
 
 impl CheckedRoute {
@@ -82,6 +113,10 @@ impl CheckedRoute {
     pub(super) fn is_left_alone(&self) -> bool {
         let history = self.history();
         history.has_clock && !history.is_steady && !self.shares_row
+    }
+
+    pub(super) fn note_first_check(&self, sender: Sender) {
+        self.history().first_senders.push(sender);
     }
 
     pub(super) fn note_steady(&self) {

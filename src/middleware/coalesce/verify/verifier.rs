@@ -11,14 +11,14 @@ use std::{
     },
 };
 
-use http::HeaderMap;
+use http::{HeaderMap, request::Parts};
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout_at},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::route::CheckedRoutes;
+use super::route::{CheckedRoutes, needs_first_check};
 use crate::{
     backend::Fence,
     engine::{Recent, RecentWrite},
@@ -51,7 +51,7 @@ pub(super) const WITNESSES: usize = 3;
 pub(crate) enum Chosen {
     /// It is part of the share.
     Drawn,
-    /// An inquiry may be waiting for a request with its key.
+    /// An inquiry may be waiting for a request with its key, or its route for a [first check](Verifier::is_first_crossing).
     Wanted,
 }
 
@@ -151,7 +151,7 @@ pub(super) struct Turn {
     key: Key,
     /// The inquiry for which this check is a witness.
     pub(super) summons: Option<oneshot::Sender<Witness>>,
-    /// Only such a check may open an inquiry. Otherwise each witness could summon further witnesses, regardless of the share.
+    /// It is drawn, or a first check. Only such a check may open an inquiry, or each witness could summon further witnesses.
     pub(super) is_within_share: bool,
 }
 
@@ -161,14 +161,14 @@ fn bit(key: &Key) -> u64 {
 
 /// Decides whether a request is checked if it hits.
 #[inline]
-pub(crate) fn choose(context: &Context, key: &Key) -> Option<Chosen> {
+pub(crate) fn choose(context: &Context, key: &Key, head: &Parts) -> Option<Chosen> {
     let share = context.config.verify;
     let verifier = share.is_on().then(|| Verifier::of(context))?;
     if share.contains(verifier.sampler.draw()) {
         return Some(Chosen::Drawn);
     }
     let wanted = verifier.wanted.load(Ordering::Relaxed);
-    (wanted != 0 && wanted & bit(key) != 0).then_some(Chosen::Wanted)
+    (wanted != 0 && wanted & bit(key) != 0 || verifier.is_first_crossing(context, key, head)).then_some(Chosen::Wanted)
 }
 
 /// Notes that a miss with these headers has produced the response under `key`.
@@ -185,6 +185,20 @@ impl Verifier {
     pub(super) fn of(context: &Context) -> &Arc<Self> {
         let state = context.verify_state.get_or_init(|| Box::<Arc<Self>>::default());
         state.downcast_ref().expect("only this function sets it")
+    }
+
+    /// Returns whether a hit is one of the first on its route that cross an ignored credential: another sender has produced the response,
+    /// and one of the two has such a credential. At a share of 1 %, a personal page would reach hundreds of users before it is noticed.
+    pub(super) fn is_first_crossing(&self, context: &Context, key: &Key, head: &Parts) -> bool {
+        let crossing = || {
+            let sender = Sender::of(&head.headers, &context.config.identity);
+            let right_for = self.pages.lock_if_used().and_then(|pages| pages.peek(&key.digest())?.right_for);
+            let producer = right_for.map(|seen| seen.sender);
+            let has_credential = |sender| matches!(sender, Sender::User(_));
+            (producer != Some(sender) && (has_credential(sender) || producer.is_some_and(has_credential)))
+                .then_some(sender)
+        };
+        !context.access(key).ignored.is_empty() && needs_first_check(&self.routes, context, head, crossing)
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
@@ -214,7 +228,7 @@ impl Verifier {
     }
 
     /// Returns `None` if a chosen hit is not checked after all.
-    pub(super) fn start(self: &Arc<Self>, key: &Key, chosen: Chosen, sender: Sender) -> Option<Turn> {
+    pub(super) fn start(self: &Arc<Self>, key: &Key, chosen: Chosen, sender: Sender, is_first: bool) -> Option<Turn> {
         self.change(|state| {
             if chosen == Chosen::Drawn {
                 state.credit = (state.credit + EARNED).min(2 * EARNED);
@@ -225,7 +239,7 @@ impl Verifier {
 
             let mut disputes = state.disputes.iter_mut().filter(|dispute| dispute.key == *key);
             let summons = disputes.find_map(|dispute| dispute.take_summons(sender));
-            let is_within_share = chosen == Chosen::Drawn && state.credit > 0;
+            let is_within_share = is_first || chosen == Chosen::Drawn && state.credit > 0;
             (is_within_share || summons.is_some()).then(|| {
                 state.running.insert(key.clone());
                 Turn { verifier: Arc::clone(self), key: key.clone(), summons, is_within_share }
