@@ -1,4 +1,4 @@
-//! The memory that cached responses need in Redis.
+//! The memory that cached responses need in Redis, and that a long list of keys needs in its writer.
 
 use std::time::Duration;
 
@@ -47,4 +47,46 @@ async fn response_needs_little_more_memory_than_its_body() {
         // The allocator of Redis rounds sizes up by a quarter at most.
         assert!(each > bytes && each < bytes * 5 / 4 + OVERHEAD, "{bytes} bytes need {each} bytes");
     }
+}
+
+/// Fails if a key costs a task or a pending write, after a success or a failure, or if the list purges another value.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn write_of_100_000_keys_needs_under_50_mb() {
+    use std::{env, fs, future::ready, process::Command, thread};
+
+    use tower_singleflight::Group;
+
+    // Only a process of its own can tell the peak of this test.
+    let Ok(ending) = env::var("WRITE_ENDS_WITH") else {
+        for ending in ["success", "failure"] {
+            let mut test = Command::new(env::current_exe().unwrap());
+            test.args(["--exact", thread::current().name().unwrap(), "--nocapture"]);
+            let report = String::from_utf8(test.env("WRITE_ENDS_WITH", ending).output().unwrap().stdout).unwrap();
+            println!("{report}");
+            assert!(report.contains("ok. 1 passed"), "{ending}");
+        }
+        return;
+    };
+    let peak = || {
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        1024 * line.trim().trim_end_matches(" kB").parse::<usize>().unwrap()
+    };
+
+    let server = Server::start();
+    let redis = patient("memory").connect(&server.url()).await.unwrap();
+    let rows = Group::<u32>::new(redis.clone(), "rows").ttl(Duration::from_secs(3600));
+    for key in [99_999, 100_000] {
+        rows.put(key, &0).await.unwrap();
+    }
+
+    let before = peak();
+    let _ = rows.write_many(0..100_000, ready(if ending == "success" { Ok(()) } else { Err(()) })).await;
+    redis.drain(PATIENCE).await;
+    let megabytes = (peak() - before) / 1_000_000;
+    println!("{megabytes} MB after a {ending}");
+    assert!(megabytes < 50);
+    assert_eq!(rows.get(99_999).await.unwrap(), None);
+    assert!(rows.get(100_000).await.unwrap().is_some());
 }

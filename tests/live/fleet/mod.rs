@@ -6,6 +6,7 @@ mod bursts;
 mod failing;
 mod killed;
 mod leaving;
+mod lists;
 mod outage;
 mod paused;
 mod rules;

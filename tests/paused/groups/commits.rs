@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
-use fakes::{Database, faulty_backend::FaultyBackend};
+use fakes::{
+    Database,
+    faulty_backend::{FaultyBackend, Link},
+};
 use support::{MS, log::Log};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tower_singleflight::{Group, backend::Memory};
 
 use super::{Down, HOUR, Loaded, SECOND, fleet, query};
@@ -77,12 +80,15 @@ async fn commit_starts_after_the_first_invalidation_and_without_its_reply() {
     let [group, ..] = fleet(&server, tagged).await;
     server.pause();
     for form in Form::ALL {
-        let started = tokio::time::Instant::now();
-        form.write(&group, async { Ok(assert_eq!(started.elapsed(), Duration::ZERO)) }).await.unwrap();
+        let started = Instant::now();
+        let commit = async {
+            assert_eq!(started.elapsed(), Duration::ZERO);
+            Ok(())
+        };
+        form.write(&group, commit).await.unwrap();
     }
 
-    let memory = Memory::new();
-    let group = Group::new(memory.clone(), "rows").ttl(HOUR);
+    let group = Group::new(Memory::new(), "rows").ttl(HOUR);
     group.put(7, &OLD).await.unwrap();
     assert_eq!(group.write(7, group.get(7)).await.unwrap(), None);
 }
@@ -230,9 +236,9 @@ async fn long_list_is_retried_after_an_outage() {
     let reader = tagged(Group::new(memory, "rows"));
     reader.put(7, &OLD).await.unwrap();
 
-    backend.set_down(true);
+    backend.state().link = Link::FailsAfter(MS);
     Form::LongList.write(&writer, ready(Ok(()))).await.unwrap();
-    backend.set_down(false);
+    backend.state().link = Link::Up;
     sleep(RECOVERY).await;
     assert_eq!(read(&reader, 7, NEW).await, NEW);
 }
@@ -241,7 +247,7 @@ async fn long_list_is_retried_after_an_outage() {
 #[tokio::test(start_paused = true)]
 async fn backend_that_cannot_purge_is_logged() {
     let log = Log::install();
-    let group = Group::<usize>::new(FaultyBackend::on(&Memory::new()).without_purges(), "rows");
+    let group = Group::<usize>::new(FaultyBackend::on(&Memory::new()), "rows");
     Form::Tag.write(&group, ready(Ok(()))).await.unwrap();
     log.assert(&[&["WARN", "`Group::write_tags`"]]);
 }
