@@ -134,7 +134,7 @@ async fn run_job(cache: Handle, mut terminate: Signal) {
 }
 
 /// No layer sees the write of a job, so the job purges after its commit.
-async fn tally_views(cache: &Handle) {
+pub async fn tally_views(cache: &Handle) {
     let views = db::select::<u64>("views");
     if views.len() <= db::latest_tally().0 {
         return;

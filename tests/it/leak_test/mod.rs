@@ -1,6 +1,7 @@
 //! The test that `docs/testing.md` offers to copy, on routers that leak and on their corrections.
 
 mod recipe;
+mod writes;
 
 use std::{any::type_name, net::SocketAddr};
 
@@ -18,19 +19,27 @@ use tokio::{
 use tower_http::compression::CompressionLayer;
 use tower_singleflight::{Identity, SingleflightLayer};
 
-use self::recipe::{Visitor, assert_no_leaks};
+use self::recipe::{Step, Visitor, assert_same_answers};
 use crate::http::support::{BodyEnd, secs, slow_body};
 
 type App = fn(SingleflightLayer) -> Router;
 
+/// Returns the lines with which the recipe fails.
+async fn findings(check: impl Future<Output = ()> + 'static) -> Vec<String> {
+    let failure = LocalSet::new().run_until(async { spawn_local(check).await }).await;
+    let message = failure.expect_err("nothing was found").into_panic().downcast::<String>().unwrap();
+    message.lines().map(str::to_owned).collect()
+}
+
 /// Fails unless the recipe passes on `corrected`, and reports `finding` on `leaking`.
 async fn assert_finds(finding: &str, visitors: &'static [Visitor<'_>], leaking: App, corrected: App) {
-    let check = |app| assert_no_leaks(app, secs(60), visitors, &["/"]);
+    let check = move |app: App| async move {
+        assert_same_answers(|layer, _| (app(layer), ()), secs(60), visitors, &[Step::Read("/")]).await;
+    };
     check(corrected).await;
 
-    let failure = LocalSet::new().run_until(async { spawn_local(check(leaking)).await }).await;
-    let message = failure.expect_err("the leak was not found").into_panic().downcast::<String>().unwrap();
-    assert!(message.contains(finding), "{message}");
+    let lines = findings(check(leaking)).await;
+    assert!(lines.len() == 2 && lines[1].contains(finding), "{lines:#?}");
 }
 
 /// Declares types that are not equal for all clients.
@@ -47,7 +56,7 @@ fn guide_opens_with_the_recipe() {
     assert!(code.starts_with(include_str!("recipe.rs")), "copy recipe.rs into docs/testing.md");
 }
 
-/// Fails if the production example leaks, or if the recipe raises a false alarm.
+/// Fails if the production example leaks or misses an invalidation, or if the recipe raises a false alarm.
 #[cfg(unix)]
 #[tokio::test(start_paused = true)]
 async fn production_example_passes() {
@@ -69,8 +78,7 @@ async fn production_example_passes() {
     }
 
     let log = support::log::Log::install();
-    let app = |layer| example::app(layer).0;
-    let shop = app(layer());
+    let (shop, _) = example::app(layer());
     let sign_in = async |name: &'static str| {
         let response = send(&shop, request("POST", "/login", &[], name)).await;
         header(&response, "set-cookie").unwrap().split(';').next().unwrap().to_owned()
@@ -94,7 +102,15 @@ async fn production_example_passes() {
         "/staff/reviews",
         "/healthz",
     ];
-    assert_no_leaks(app, secs(60), &visitors, &uris).await;
+    let writes: [Step<'_, _>; 5] = [
+        Step::Write(3, &|request| request.method("PUT").uri("/products/1").body("cocoa".into())),
+        Step::Write(1, &|request| request.method("POST").uri("/account/reviews/1").body("good".into())),
+        Step::Write(0, &|request| request.method("POST").uri("/products/1/views").body(().into())),
+        Step::Job("tally", &|cache| Box::pin(async move { example::tally_views(&cache).await })),
+        Step::Write(3, &|request| request.method("DELETE").uri("/products/1").body(().into())),
+    ];
+    let steps: Vec<_> = uris.map(Step::Read).into_iter().chain(writes).collect();
+    assert_same_answers(|layer, _| example::app(layer), secs(60), &visitors, &steps).await;
     assert!(!log.take().concat().contains("WARN"));
 }
 
@@ -247,5 +263,5 @@ async fn streamed_body_is_no_false_alarm() {
         Router::new().route("/csv", get(csv)).route("/short", get(short)).layer(layer).layer(CompressionLayer::new())
     };
     let visitors: [Visitor<'_>; 2] = [&|guest| guest, &|browser| browser.header("accept-encoding", "gzip")];
-    assert_no_leaks(app, secs(60), &visitors, &["/csv", "/short"]).await;
+    assert_same_answers(|layer, _| (app(layer), ()), secs(60), &visitors, &["/csv", "/short"].map(Step::Read)).await;
 }
