@@ -49,7 +49,7 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(3);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn connect(url: &str, budget: Duration) -> Result<Redis, Box<dyn Error>> {
-    Ok(Redis::builder("shop").budget(budget).outage_cache(Duration::from_secs(30), 64 << 20).connect_lazy(url)?)
+    Ok(Redis::builder("shop").budget(budget).connect_lazy(url)?)
 }
 
 /// Returns the cached routes, and the handle through which jobs purge.

@@ -100,7 +100,7 @@ impl Visitor<'_> {
 
 impl Page {
     fn is_hit(&self) -> bool {
-        self.cache_status.starts_with("catalog; hit") && !self.cache_status.contains("outage")
+        self.cache_status.starts_with("catalog; hit")
     }
 }
 
@@ -277,7 +277,7 @@ async fn write_that_spans_the_shutdown_is_answered_and_invalidates() {
     assert_eq!(shop.anonymous(1).get("/products").await.body, "1: cocoa\n2: coffee\n");
 }
 
-/// Fails if the program has no outage cache, or if a login, a write or a personal page needs Redis.
+/// Fails if a replica misses the write of the other one, as with an outage cache, or if a login, a write or a personal page needs Redis.
 #[tokio::test]
 async fn site_answers_while_redis_is_down() {
     example::build();
@@ -288,9 +288,9 @@ async fn site_answers_while_redis_is_down() {
     redis.kill();
     let cookie = shop.login("ada").await;
     let ada = Visitor { shop: &shop, replica: 1, cookie: Some(&cookie) };
-    until(true, async || ada.get("/products/1/reviews").await.cache_status.contains("detail=\"outage\"")).await;
+    assert_eq!(shop.anonymous(0).get("/products/1/reviews").await.body, "");
 
     ada.write(Method::POST, "/account/reviews/1", "good").await;
-    assert_eq!(ada.get("/products/1/reviews").await.body, "ada: good\n");
+    assert_eq!(shop.anonymous(0).get("/products/1/reviews").await.body, "ada: good\n");
     assert_eq!(ada.get("/account").await.body, "signed in as ada\n");
 }

@@ -281,7 +281,7 @@ impl RedisBuilder {
     /// The replica keeps copies of what it reads from Redis and what it computes, and serves them only when Redis does not
     /// answer. A copy is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be
     /// current. Invalidations and purges on this replica apply immediately, but **those on other replicas go unnoticed for up to
-    /// `ttl`**. The copies are discarded when Redis is back. See [Protecting the database](crate::docs::database#redis-is-down).
+    /// `ttl`**. The copies are discarded when Redis is back. See [the guide](crate::docs::redis#outage-cache).
     ///
     /// The [`near_cache`](Self::near_cache) uses the same copies, and the larger of the two sizes applies. A `ttl` or size of
     /// zero disables the outage cache.

@@ -6,8 +6,7 @@ use tower_singleflight::{
 };
 
 pub fn protected(url: &str) -> Result<(SingleflightLayer, Group<String>), BackendError> {
-    // While Redis is down, each replica caches for up to 30 s, in 64 MiB.
-    let redis = Redis::builder("shop").outage_cache(Duration::from_secs(30), 64 << 20).connect_lazy(url)?;
+    let redis = Redis::connect_lazy(url, "shop")?;
     // The layer and the group of all replicas together run at most 20 misses concurrently.
     let postgres = ExecutionLimit::named("postgres", 20);
 

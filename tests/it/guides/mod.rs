@@ -24,14 +24,14 @@ use tokio::{
     task::yield_now,
     time::{sleep, timeout},
 };
-use tower_singleflight::{Mode, Outcome, SingleflightLayer, backend::Memory, idempotency::KeyState};
+use tower_singleflight::{Mode, SingleflightLayer, backend::Memory, idempotency::KeyState};
 
 use self::idempotency::{RolledBack, User, idempotent};
 use crate::{
     fleet::backends,
     http::support::{
-        BodyEnd, Calls, app, call_number, get, get_with, header, is_hit, is_stale, layer, millis, outcome, request,
-        secs, send, send_all, slow_body, spawn, text, texts,
+        BodyEnd, Calls, app, call_number, get, get_with, header, is_hit, is_stale, layer, millis, request, secs, send,
+        send_all, slow_body, spawn, text, texts,
     },
 };
 
@@ -280,7 +280,7 @@ async fn service_starts_while_redis_is_down() {
     assert_eq!(text(send(&app, get("/")).await).await, "call 1");
 }
 
-/// Fails if the layer and the group have separate permits, or if nothing is cached while Redis is down.
+/// Fails if the layer and the group have separate permits while Redis is down.
 #[tokio::test(start_paused = true)]
 async fn database_is_protected_in_a_cold_start_without_redis() {
     let (url, _port) = redis_that_is_down();
@@ -310,6 +310,5 @@ async fn database_is_protected_in_a_cold_start_without_redis() {
 
     open.send(true).unwrap();
     sleep(secs(2)).await;
-    assert!(matches!(outcome(&send(&app, get("/7")).await), Outcome::OutageHit { .. }));
     assert_eq!(calls.count(), 60);
 }

@@ -1,4 +1,4 @@
-//! The recipes of `docs/group.md` and `docs/locks.md`, and the server of `docs/grpc-and-clients.md`, on two replicas.
+//! The recipes of `docs/group.md`, `docs/locks.md` and `docs/production.md`, and the server of `docs/grpc-and-clients.md`, on two replicas.
 
 #[path = "recipes/accounts.rs"]
 mod accounts;
@@ -8,6 +8,9 @@ mod grpc;
 mod locks;
 #[path = "recipes/proto.rs"]
 mod proto;
+mod sessions;
+#[path = "recipes/site.rs"]
+mod site;
 
 /// Fails if a guide has other code than is tested here.
 #[test]
@@ -17,6 +20,7 @@ fn guides_have_the_recipes() {
     let recipes = [
         (group, include_str!("recipes/notes.rs")),
         (group, include_str!("recipes/lists.rs")),
+        (include_str!("../../../docs/production.md"), include_str!("recipes/site.rs")),
         (locks, include_str!("recipes/sale.rs")),
         (locks, include_str!("recipes/leader.rs")),
         (locks, include_str!("recipes/accounts.rs")),

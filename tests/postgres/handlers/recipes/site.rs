@@ -1,0 +1,91 @@
+//! "When every signed-in page differs" in `docs/production.md`.
+
+use std::time::Duration;
+
+use axum::{
+    BoxError, Extension, Router,
+    extract::{Path, Request, State},
+    http::{Extensions, StatusCode},
+    middleware::{map_request, map_response},
+    response::{AppendHeaders, Response},
+};
+use sqlx::{PgPool, query, query_scalar};
+use tower_sessions::{Session, SessionManagerLayer, SessionStore};
+use tower_singleflight::{Group, Handle, Identity, Invalidation, SingleflightLayer, backend::Redis};
+
+/// The signed-in user, or `None` for a guest.
+#[derive(Clone)]
+pub(crate) struct Viewer(pub(crate) Option<i64>);
+
+/// Guests share `pages`. Put a page that needs a guest's session, as for a CSRF token or a cart, into `with_session`.
+pub(crate) fn with_sessions(
+    layer: SingleflightLayer,
+    sessions: SessionManagerLayer<impl SessionStore + Clone>,
+    pages: Router,
+    with_session: Router,
+) -> (Router, Handle) {
+    let singleflight = layer
+        .ttl(Duration::from_secs(60))
+        .identity(Identity::unpartitioned().ignore_cookies(["id"])) // the name of the session cookie
+        .key(|key| if is_guest(&key.head().extensions) { key } else { key.bypass() })
+        .invalidation(Invalidation::new().route("POST /login", [])) // and each other frequent write that changes no page
+        .verify(0.01);
+
+    let find_viewer = map_request(async |session: Session, mut request: Request| {
+        let user = session.get("user").await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+        request.extensions_mut().insert(Viewer(user));
+        Ok::<_, StatusCode>(request)
+    });
+    // A shared page that asks for a guest's session then fails, instead of showing it to other guests.
+    let hide_session = map_request(async |mut request: Request| {
+        if request.method().is_safe() && is_guest(request.extensions()) {
+            request.extensions_mut().remove::<Session>();
+        }
+        request
+    });
+    let private = map_response(async |response: Response| (AppendHeaders([("cache-control", "private")]), response));
+
+    let routes = pages.layer(hide_session).merge(with_session.layer(private));
+    // A tuple lists its layers from the outside in.
+    (routes.layer((sessions, find_viewer, singleflight.clone())), singleflight.handle())
+}
+
+fn is_guest(extensions: &Extensions) -> bool {
+    matches!(extensions.get(), Some(Viewer(None)))
+}
+
+#[derive(Clone)]
+pub(crate) struct App {
+    pool: PgPool,
+    articles: Group<Option<String>, i64>,
+}
+
+pub(crate) fn app(pool: PgPool, redis: Redis) -> App {
+    App { pool, articles: Group::new(redis, "articles").keyed().ttl(Duration::from_secs(600)).hedge(true) }
+}
+
+/// Guests and users share the query, although each user has their own page.
+pub(crate) async fn show(
+    app: State<App>,
+    viewer: Extension<Viewer>,
+    Path(id): Path<i64>,
+) -> Result<String, StatusCode> {
+    let select = || query_scalar("SELECT text FROM articles WHERE id = $1").bind(id).fetch_optional(&app.pool);
+    let text = app.articles.run_borrowed(id, select).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+    let name = viewer.0.0.map_or("guest".to_owned(), |user| format!("user {user}"));
+    Ok(format!("hello {name}: {}", text.ok_or(StatusCode::NOT_FOUND)?))
+}
+
+/// Call this from a handler. The layer then invalidates the pages.
+pub(crate) async fn save(app: &App, id: i64, text: &str) -> sqlx::Result<()> {
+    let mut tx = app.pool.begin().await?;
+    query("UPDATE articles SET text = $2 WHERE id = $1").bind(id).bind(text).execute(&mut *tx).await?;
+    app.articles.write(id, tx.commit()).await
+}
+
+/// A job passes no layer, so it invalidates the pages itself, even after an error.
+pub(crate) async fn import(app: &App, cache: &Handle, id: i64, text: &str) -> Result<(), BoxError> {
+    let saved = save(app, id, text).await;
+    cache.invalidate_path(&format!("/articles/{id}")).await?;
+    Ok(saved?)
+}
