@@ -170,7 +170,7 @@ async fn until_reloaded(fleet: &Fleet, path: &str) {
     until(true, is_reloaded).await;
 }
 
-/// Fails if the purge is lost with the writer's client, or is not repeated.
+/// Fails if the list is purged only after a commit whose writer has stayed.
 #[tokio::test]
 async fn list_is_purged_after_its_writer_has_left() {
     let fleet = with_old_note("lists").await;
