@@ -79,7 +79,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.88 --profile minimal && rustup default 1.88
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - uses: Swatinem/rust-cache@v2
       - run: cargo check --locked --lib --all-features
       - run: cargo check --locked --lib --no-default-features

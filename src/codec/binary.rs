@@ -34,14 +34,15 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
         if Losses::of(value, false)?.omitted_fields > 0 {
             return Err("postcard cannot omit a field: remove `skip_serializing_if` from the type".into());
         }
-        Ok(postcard::to_extend(value, vec![MARKER])?.into())
+        let mut payload = vec![MARKER];
+        postcard::to_extend(value, &mut payload)
+            .map_err(|error| format!("postcard cannot encode the value: {error:?}"))?;
+        Ok(payload.into())
     }
 
     fn decode(&self, payload: Bytes) -> Result<T, CodecError> {
         let bytes = payload.strip_prefix(&[MARKER]).ok_or("the value was stored by another codec than `Postcard`")?;
-        match postcard::take_from_bytes(bytes)? {
-            (value, []) => Ok(value),
-            _ => Err("the stored value is longer than a value of this type".into()),
-        }
+        Ok(postcard::from_bytes_exact(bytes)
+            .map_err(|error| format!("the stored value has another type: {error:?}"))?)
     }
 }

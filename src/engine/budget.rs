@@ -58,7 +58,7 @@ impl Reservation {
     pub(crate) fn grow(&mut self, more: usize, limit: usize) -> bool {
         let sum = |used: usize| used.checked_add(more).filter(|sum| *sum <= limit);
         // Relaxed is enough, because no other memory depends on the count.
-        let has_grown = self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok();
+        let has_grown = self.budget.used.try_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok();
         if has_grown {
             self.budget.report(more.cast_signed());
             self.amount += more;

@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn keys_of_equal_values_are_equal() {
         let (text, bytes) = (String::from("ab"), Bytes::from_static(b"ab"));
-        for same in [key("ab"), key(b"ab"), key(text.as_bytes().to_vec()), key(&bytes), key([b'a', b'b'])] {
+        for same in [key("ab"), key(b"ab"), key(text.as_bytes().to_vec()), key(&bytes), key(*b"ab")] {
             assert_eq!(same, key(&text));
         }
         for same in [key(7_u8), key(7_i64), key(7_usize), key(7_i128)] {

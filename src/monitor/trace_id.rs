@@ -19,7 +19,7 @@ impl TraceId {
             return None;
         }
         let mut bytes = [0; 16];
-        for (byte, digits) in bytes.iter_mut().zip(id.chunks_exact(2)) {
+        for (byte, digits) in bytes.iter_mut().zip(id.as_chunks::<2>().0) {
             // "lower-case hex digits" (W3C Trace Context §3.2.2.3).
             if digits.iter().any(|digit| !matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
                 return None;

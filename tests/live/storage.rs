@@ -243,7 +243,7 @@ async fn hit_never_mixes_two_records() {
         });
     }
     let write = async {
-        for number in 1.. {
+        for number in 1..=u32::MAX {
             put(number).await;
         }
     };

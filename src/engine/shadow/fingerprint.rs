@@ -89,7 +89,7 @@ pub(super) struct FingerprintCodec;
 impl Codec<Arc<Fingerprint>> for FingerprintCodec {
     fn encode(&self, fingerprint: &Arc<Fingerprint>) -> Result<Bytes, CodecError> {
         let fields = (&**fingerprint, fingerprint.unchanged_refill, &fingerprint.unordered);
-        Ok(postcard::to_extend(&fields, MAGIC.to_vec())?.into())
+        Ok([MAGIC, &postcard::to_vec(&fields)?].concat().into())
     }
 
     fn decode(&self, payload: Bytes) -> Result<Arc<Fingerprint>, CodecError> {
@@ -129,7 +129,7 @@ mod tests {
             ..Fingerprint::default()
         });
         let new = FingerprintCodec.encode(&marked).unwrap();
-        let old = postcard::to_extend(&plain, MAGIC.to_vec()).unwrap();
+        let old = [MAGIC, &postcard::to_vec(&plain).unwrap()].concat();
 
         assert_eq!(postcard::from_bytes::<Fingerprint>(&new[MAGIC.len()..]).unwrap(), plain);
         assert_eq!(*FingerprintCodec.decode(old.into()).unwrap(), plain);

@@ -26,6 +26,7 @@ use crate::{
 };
 
 /// Sends a request towards the inner layer that is expected to decide about it, and learns whether it has arrived there.
+#[expect(clippy::boxed_local, reason = "requests travel in their box, which keeps the futures of the callers small")]
 pub(super) fn pass_on<'a>(context: &'a Context, key: &Key, mut request: Box<InnerRequest>) -> PendingReply<'a> {
     let position = context.position();
     let destination = position.destination(&request.head, key);

@@ -61,6 +61,7 @@ enum Unreadable {
 }
 
 /// Opens the stream in an answer. If it is gone, joins again until there is another stream or another answer.
+#[expect(clippy::result_large_err, reason = "the error is the usual result, which a box would make slower")]
 pub(super) async fn open_stream(
     context: &Context,
     key: &Key,

@@ -33,7 +33,6 @@ pub(crate) const MAX_VARIANT_LOOKUPS: usize = 3;
 /// The number of further keys that it tries, because other audiences can have taken all places but its own.
 pub(crate) const MAX_MOVES: usize = 2;
 
-#[expect(clippy::large_enum_variant, reason = "one exists per request, for a short time")]
 pub(crate) enum Lookup {
     Reply(Reply),
     Bypass(BypassReason),

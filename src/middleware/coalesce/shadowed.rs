@@ -269,7 +269,7 @@ impl Observed for Shadowed {
         if Vary::of(&own.head.headers) != Vary::OnEverything
             && let Some(selection) = self.sharing_rules().selection(&own.head, None)
         {
-            fingerprint.selection = postcard::to_stdvec(&selection.encode()).expect("names and bytes can be encoded");
+            fingerprint.selection = postcard::to_vec(&selection.encode()).expect("names and bytes can be encoded");
         }
         fingerprint
     }

@@ -22,7 +22,7 @@ type Encoded<'a> = (u8, u16, Lines<'a>, Option<Lines<'a>>, &'a [u8]);
 
 pub(super) fn encode(head: &Parts, body: &[u8], trailers: Option<&HeaderMap>) -> Bytes {
     let fields = (VERSION, head.status.as_u16(), lines(&head.headers), trailers.map(lines), body.len());
-    let mut record = postcard::to_stdvec(&fields).expect("these are only numbers and bytes");
+    let mut record = postcard::to_vec(&fields).expect("these are only numbers and bytes");
     // Postcard writes a slice as its length and its bytes, but would copy those one by one.
     record.extend_from_slice(body);
     record.into()

@@ -149,7 +149,7 @@ impl Streak {
     }
 
     fn update(&self, change: impl FnMut(u32) -> Option<u32>) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
     }
 
     fn is_at_limit(&self) -> bool {

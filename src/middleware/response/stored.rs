@@ -261,7 +261,7 @@ impl Codec<StoredResponse> for ResponseCodec {
         let depth = head.depth.map(|depth| format!("{DEPTH}{depth}"));
         let mark = head.mark.as_ref().map(Mark::encode);
         let access = mark.iter().chain(&depth).map(String::as_str);
-        let encoded = postcard::to_stdvec(&EncodedHead {
+        let encoded = postcard::to_vec(&EncodedHead {
             status: head.status.as_u16(),
             times_ms: [freshness.age, freshness.lifetime, freshness.stale_while_revalidate, freshness.stale_if_error]
                 .map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
@@ -391,7 +391,7 @@ fn split(payload: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Encodes the trailers of a streamed body. The result is never empty.
 pub(crate) fn encode_trailers(trailers: &HeaderMap) -> Bytes {
-    postcard::to_stdvec(&lines(trailers)).expect("lines are only text and bytes").into()
+    postcard::to_vec(&lines(trailers)).expect("lines are only text and bytes").into()
 }
 
 pub(crate) fn decode_trailers(bytes: &[u8]) -> Option<HeaderMap> {

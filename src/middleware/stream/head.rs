@@ -24,7 +24,7 @@ pub(crate) struct StreamHead {
 
 impl StreamHead {
     pub(super) fn encode(&self) -> Result<Bytes, CodecError> {
-        let mut payload = postcard::to_stdvec(&(VERSION, self.outlet, self.length))?;
+        let mut payload = postcard::to_vec(&(VERSION, self.outlet, self.length))?;
         payload.extend_from_slice(&ResponseCodec.encode(&self.response)?);
         Ok(payload.into())
     }

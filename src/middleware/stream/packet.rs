@@ -51,7 +51,7 @@ pub(crate) struct Want {
 pub(crate) fn encode(to: Address, header: Header, payload: &[Bytes]) -> Bytes {
     let mut packet = Vec::with_capacity(OVERHEAD + payload.iter().map(Bytes::len).sum::<usize>());
     packet.extend([0; 8]);
-    let mut packet = postcard::to_extend(&header, packet).expect("a header contains only numbers");
+    postcard::to_extend(&header, &mut packet).expect("a header contains only numbers");
     payload.iter().for_each(|piece| packet.extend_from_slice(piece));
 
     let checksum = checksum(to, &packet[8..]);

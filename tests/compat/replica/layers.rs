@@ -42,7 +42,9 @@ impl Replica {
             })),
             Layer::Nested => {
                 let page = Router::new().route("/page", get(handle)).with_state(Arc::clone(&self.work));
-                Router::new().nest("/nested", page.layer(self.layer("nested").key(|key| key.host())))
+                #[expect(clippy::redundant_closure_for_method_calls, reason = "the method has only one lifetime")]
+                let layer = self.layer("nested").key(|key| key.host());
+                Router::new().nest("/nested", page.layer(layer))
             }
             Layer::Stacked => self.stacked.get_or_init(|| self.stacked_layers()).clone(),
             Layer::FirstWord => {

@@ -22,7 +22,7 @@ async fn deceived_visitors(replicas: usize, attackers: usize, pause: u64, balanc
         attacks.spawn(async move {
             // Their requests overlap, so that they can confirm each other's errors.
             sleep(millis(310 * attacker as u64)).await;
-            for number in 0.. {
+            for number in 0..usize::MAX {
                 send(&fleet[balance(attacker, number) % 2], get_with(URI, "x-break", "1")).await;
                 sleep(millis(1)).await;
             }

@@ -234,7 +234,7 @@ impl Endpoint {
     fn check_role(&self, address: &str, hello: &Value) -> Result<(), Failure> {
         let Value::Array(fields) = hello else { return Ok(()) };
         let field = |name: &str| {
-            fields.chunks_exact(2).find_map(|field| match field {
+            fields.as_chunks().0.iter().find_map(|field| match field {
                 [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => Some(&value[..]),
                 _ => None,
             })

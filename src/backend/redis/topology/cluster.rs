@@ -431,7 +431,7 @@ fn parse(reply: &Value, asked: &Host, scheme: &str) -> Result<Ranges, Failure> {
 /// Returns a detail of a node. They follow its id, as pairs of a name and a value.
 fn detail(further: &[Value], wanted: &str) -> Option<String> {
     let [_id, Value::Array(pairs), ..] = further else { return None };
-    pairs.chunks_exact(2).find_map(|pair| match pair {
+    pairs.as_chunks().0.iter().find_map(|pair| match pair {
         [Value::BulkString(name), Value::BulkString(value)] if name == wanted.as_bytes() && !value.is_empty() => {
             String::from_utf8(value.clone()).ok()
         }

@@ -187,7 +187,7 @@ fn longest_lifetime(index: &Index<'_>) -> Duration {
 }
 
 fn encode(index: &Index<'_>, keep: Duration, tags: &[Tag]) -> WorkResult<StoredResponse> {
-    let body = Bytes::from(postcard::to_stdvec(index).expect("numbers and lists can be encoded"));
+    let body = Bytes::from(postcard::to_vec(index).expect("numbers and lists can be encoded"));
     let (head, ()) = Response::new(()).into_parts();
     let value = StoredResponse::new(&head, Freshness::default(), &[], None, body, None).with_tags(tags.to_vec());
     // It is never fresh, so that the next change runs as well.

@@ -145,7 +145,7 @@ fn encoded_head(headers: Lines<'_>) -> Vec<u8> {
         headers,
         trailers: None,
     };
-    postcard::to_stdvec(&head).unwrap()
+    postcard::to_vec(&head).unwrap()
 }
 
 /// Returns the payload with this head and no body.
