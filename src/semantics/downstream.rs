@@ -82,7 +82,7 @@ impl Limit {
             let end = date::parse(line.as_bytes(), self.now)?.duration_since(UNIX_EPOCH).ok()?;
             date::format(UNIX_EPOCH + Duration::from_secs(self.end(end.as_secs())?))
         } else if name != ACCEL_EXPIRES {
-            self.directives(line).try_into().ok()
+            HeaderValue::from_bytes(self.directives(line).as_bytes()).ok()
         } else if let Some(end) = line.strip_prefix('@') {
             format!("@{}", self.end(parse_digits(end.as_bytes())?)?).try_into().ok()
         } else {
@@ -160,6 +160,7 @@ mod tests {
             ("cache-control", "public, Max-Age=600,s-maxage=2", "public, Max-Age=3,s-maxage=2"),
             ("cache-control", "s-maxage=600, no-cache=\"a, b\"", "s-maxage=3, no-cache=\"a, b\""),
             ("cache-control", "public; max-age=\"600\" s-maxage = 9", "public; max-age=\"3\" s-maxage = 3"),
+            ("cache-control", "max-age=600, note=\"caf\u{e9}\"", "max-age=3, note=\"caf\u{e9}\""),
             ("cache-control", "max-age=99999999999999999999999", "max-age=3"),
             ("cache-control", "max-age=9, stale-while-revalidate=9", "max-age=3, stale-while-revalidate=1"),
             ("cloudflare-cdn-cache-control", "max-age=9, stale-if-error=60", "max-age=3, stale-if-error=60"),

@@ -85,7 +85,9 @@ impl<S: Clone> WarmUp<S> {
     ///
     /// If the name or the value is not valid.
     pub fn header(mut self, name: &str, value: &str) -> Self {
-        let Ok(line) = HeaderValue::from_str(value) else { panic!("`WarmUp::header` needs a valid value: {value:?}") };
+        let Ok(line) = HeaderValue::from_bytes(value.as_bytes()) else {
+            panic!("`WarmUp::header` needs a valid value: {value:?}")
+        };
         self.headers.append(header_name("WarmUp::header", name), line);
         self
     }

@@ -301,7 +301,7 @@ fn reply(value: impl Serialize) -> Response {
 fn header_map(lines: Lines) -> HeaderMap {
     let parse = |(name, value): (String, String)| {
         let name = HeaderName::try_from(name).expect("the test sends a valid name");
-        (name, HeaderValue::try_from(value).expect("the test sends a valid value"))
+        (name, HeaderValue::try_from(value.into_bytes()).expect("the test sends a valid value"))
     };
     lines.into_iter().map(parse).collect()
 }

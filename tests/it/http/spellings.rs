@@ -32,9 +32,10 @@ impl Page {
     }
 
     async fn is_gone_after(self, layer: SingleflightLayer, write: impl AsyncFnOnce(axum::Router)) -> bool {
+        let append = |lines: Lines| AppendHeaders(lines.iter().map(|(name, line)| (*name, line.as_bytes())));
         let app = app(&layer.ttl(secs(600)), &Calls::default(), move |request, _| match *request.method() {
-            Method::GET => AppendHeaders(self.headers.to_vec()).into_response(),
-            _ => (StatusCode::CREATED, AppendHeaders(self.reply.to_vec())).into_response(),
+            Method::GET => append(self.headers).into_response(),
+            _ => (StatusCode::CREATED, append(self.reply)).into_response(),
         });
         let hits = async || is_hit(&send(&app, get_with(self.path, HOST.0, HOST.1)).await);
         assert_eq!([hits().await, hits().await], [false, true]);

@@ -86,7 +86,11 @@ pub(crate) fn call_number(_: &Request, call: usize) -> String {
 
 pub(crate) fn request(method: &str, uri: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Request {
     let request = Request::builder().method(method).uri(uri);
-    headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)).body(body.into()).unwrap()
+    headers
+        .iter()
+        .fold(request, |request, (name, value)| request.header(*name, value.as_bytes()))
+        .body(body.into())
+        .unwrap()
 }
 
 pub(crate) fn get(uri: &str) -> Request {

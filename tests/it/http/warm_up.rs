@@ -19,7 +19,7 @@ use axum::{
 };
 use bytes::Bytes;
 use fakes::faulty_backend::FaultyBackend;
-use http::{Request, StatusCode, header::SET_COOKIE};
+use http::{HeaderValue, Request, StatusCode, header::SET_COOKIE};
 use http_body_util::Empty;
 use tokio::time::{Instant, sleep};
 use tower::{Layer, ServiceExt, service_fn, util::MapRequestLayer};
@@ -260,18 +260,18 @@ async fn clients_with_the_same_headers_find_the_page() {
     }
 }
 
-/// Fails if an added header replaces the one of a request.
+/// Fails if an added header replaces the one of a request, or must be ASCII.
 #[tokio::test(start_paused = true)]
 async fn added_header_leaves_those_of_the_request_in_place() {
     let (calls, layer) = (Calls::default(), layer().ttl(secs(60)));
     let app = app(&layer, &calls, |_, _| "a page");
     let received = app.layer(MapRequestLayer::new(|request: Request<Body>| {
-        let values: Vec<_> = request.headers().get_all("forwarded").iter().collect();
-        assert_eq!(values, ["for=a", "for=b"]);
+        let values: Vec<_> = request.headers().get_all("forwarded").iter().map(HeaderValue::as_bytes).collect();
+        assert_eq!(values, ["for=a".as_bytes(), "for=\u{e5}".as_bytes()]);
         request
     }));
     let request = request("GET", "/", &[("host", "shop.example"), ("forwarded", "for=a")], Body::empty());
-    assert_eq!(WarmUp::new(&received).header("forwarded", "for=b").run_requests([request]).await, []);
+    assert_eq!(WarmUp::new(&received).header("forwarded", "for=\u{e5}").run_requests([request]).await, []);
 }
 
 /// Fails if requests with content, or those of a client, are changed on their way.

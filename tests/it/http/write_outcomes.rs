@@ -242,7 +242,7 @@ async fn headers_of_frontends_decide_whether_a_write_has_happened() {
 fn renaming(moved: StatusCode, saved: StatusCode, form: &'static str) -> Router {
     let commits = Commits::default();
     let slug = |commits: &Commits| if commits.show() == "1" { "chai" } else { "thé" };
-    let location = move |commits: &Commits, form: &str| [("location", form.replace('*', slug(commits)))];
+    let location = move |commits: &Commits, form: &str| [("location", form.replace('*', slug(commits)).into_bytes())];
 
     let database = commits.clone();
     let page = async move |Path(asked): Path<String>| {

@@ -40,7 +40,7 @@ fn layer(backend: impl Backend) -> IdempotencyLayer {
 
 fn request(method: &str, uri: &str, key: &str, body: impl Into<Body>) -> Request {
     let request = Request::builder().method(method).uri(uri).header("x-user", "ada");
-    request.header("idempotency-key", key).body(body.into()).unwrap()
+    request.header("idempotency-key", key.as_bytes()).body(body.into()).unwrap()
 }
 
 fn payment(key: &str) -> Request {
