@@ -224,9 +224,7 @@ impl State {
         let is_new = self.history.back().is_none_or(|(last, _)| *last < step);
         if is_new {
             self.history.push_back((step, Counts::default()));
-            while self.history.front().is_some_and(|(first, _)| first + MAX_STEPS as u64 <= step) {
-                self.history.pop_front();
-            }
+            while self.history.pop_front_if(|(first, _)| *first + MAX_STEPS as u64 <= step).is_some() {}
         }
         // A hit is counted at its start, which may belong to the step before.
         &mut self.history.back_mut().expect("a step was just added").1

@@ -41,8 +41,7 @@ pub(crate) struct Target(pub(super) Option<Arc<PathCounts>>);
 
 /// Returns the beginning of a path.
 fn shortened(path: &str) -> &str {
-    let end = (0..=path.len().min(MAX_LENGTH)).rev().find(|end| path.is_char_boundary(*end));
-    &path[..end.unwrap_or(0)]
+    &path[..path.floor_char_boundary(MAX_LENGTH)]
 }
 
 /// Returns the requests and executions of each path.
