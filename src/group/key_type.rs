@@ -36,7 +36,7 @@ pub struct AnyKey;
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a key of this `Group`, whose keys are `{K}`",
+    message = "the key of this `Group` needs `{K}` here, and not `{Self}`",
     note = "pass the whole key, because a part of it names no value; to reach several keys, use tags; a type of your own must implement `KeyOf<Self>`"
 )]
 pub trait KeyOf<K>: GroupKey {
