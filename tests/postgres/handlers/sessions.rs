@@ -95,6 +95,7 @@ impl Site {
             let cookies = async |headers: HeaderMap| format!("{:?}", headers.get("cookie"));
             let pages = Router::new()
                 .route("/articles/{id}", get(site::show).put(save))
+                .route("/after/{id}", get(site::list))
                 .route("/misplaced-form", get(form))
                 .route("/theme", get(cookies))
                 .with_state(app.clone());
@@ -142,6 +143,7 @@ impl Site {
 
     async fn assert_all_read(&self, visitors: &mut [(Browser, String)], text: &str) {
         for (number, (browser, name)) in visitors.iter_mut().enumerate() {
+            assert_eq!(browser.get(self.router(number), "/after/0").await, format!("200 {text}"));
             assert_eq!(browser.get(self.router(number), ARTICLE).await, format!("200 hello {name}: {text}"));
         }
     }
@@ -158,7 +160,7 @@ async fn guests_share_pages_and_everyone_shares_the_query() {
     }
     assert!(visitors.iter().all(|(browser, name)| browser.has_hit == (name == "guest")));
     let loads: i64 = query_scalar("SELECT last_value FROM loads").fetch_one(&site.pool).await.unwrap();
-    assert_eq!(loads, 1);
+    assert_eq!(loads, 2, "one for the article, and one for the list");
 
     assert_eq!(visitors[0].0.send(site.router(0), "PUT", ARTICLE, "saved").await, "200");
     site.assert_all_read(&mut visitors, "saved").await;

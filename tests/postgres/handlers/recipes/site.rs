@@ -11,7 +11,7 @@ use axum::{
 };
 use sqlx::{PgPool, query, query_scalar};
 use tower_sessions::{Session, SessionManagerLayer, SessionStore};
-use tower_singleflight::{Group, Handle, Identity, Invalidation, SingleflightLayer, backend::Redis};
+use tower_singleflight::{CacheTags, Group, Handle, Identity, Invalidation, SingleflightLayer, backend::Redis};
 
 /// The signed-in user, or `None` for a guest.
 #[derive(Clone)]
@@ -58,10 +58,17 @@ fn is_guest(extensions: &Extensions) -> bool {
 pub(crate) struct App {
     pool: PgPool,
     articles: Group<Option<String>, i64>,
+    /// A write cannot name the keys of the lists that it changes, so they have a tag.
+    lists: Group<Vec<String>, i64>,
 }
 
 pub(crate) fn app(pool: PgPool, redis: Redis) -> App {
-    App { pool, articles: Group::new(redis, "articles").keyed().ttl(Duration::from_secs(600)).hedge(true) }
+    let ttl = Duration::from_secs(600);
+    App {
+        pool,
+        articles: Group::new(redis.clone(), "articles").keyed().ttl(ttl).hedge(true),
+        lists: Group::new(redis, "lists").keyed().ttl(ttl).hedge(true).tags(|_| ["lists"]),
+    }
 }
 
 /// Guests and users share the query, although each user has their own page.
@@ -76,14 +83,22 @@ pub(crate) async fn show(
     Ok(format!("hello {name}: {}", text.ok_or(StatusCode::NOT_FOUND)?))
 }
 
+/// The page has the tag of its value, so `write_tags` purges both, even in a job.
+pub(crate) async fn list(app: State<App>, Path(after): Path<i64>) -> Result<(CacheTags, String), StatusCode> {
+    let sql = "SELECT text FROM articles WHERE id > $1 ORDER BY id LIMIT 20";
+    let select = || query_scalar(sql).bind(after).fetch_all(&app.pool);
+    let texts = app.lists.run_borrowed(after, select).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
+    Ok((CacheTags::new(["lists"]), texts.join("\n")))
+}
+
 /// Call this from a handler. The layer then invalidates the pages.
 pub(crate) async fn save(app: &App, id: i64, text: &str) -> sqlx::Result<()> {
     let mut tx = app.pool.begin().await?;
     query("UPDATE articles SET text = $2 WHERE id = $1").bind(id).bind(text).execute(&mut *tx).await?;
-    app.articles.write(id, tx.commit()).await
+    app.lists.write_tags(["lists"], app.articles.write(id, tx.commit())).await
 }
 
-/// A job passes no layer, so it invalidates the pages itself, even after an error.
+/// A job passes no layer, so it invalidates the other pages itself, even after an error.
 pub(crate) async fn import(app: &App, cache: &Handle, id: i64, text: &str) -> Result<(), BoxError> {
     let saved = save(app, id, text).await;
     cache.invalidate_path(&format!("/articles/{id}")).await?;
