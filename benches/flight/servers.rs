@@ -9,7 +9,7 @@ use std::{
 /// The example of this repository. `benches/peers/run` builds it.
 pub fn reverse_proxy(address: &str, origin: &str, arguments: &[&str]) -> Command {
     let benchmark = env::current_exe().expect("the path of this program is known");
-    let profile = benchmark.ancestors().nth(2).expect("cargo puts benchmarks into `<profile>/deps`");
+    let profile = benchmark.ancestors().nth(5).expect("it is in `<profile>/build/<package>/<hash>/out`");
     let program = profile.join("examples/reverse-proxy");
     assert!(program.exists(), "`cargo bench` does not build the example: start this part with `benches/peers/run`");
     let mut command = Command::new(program);

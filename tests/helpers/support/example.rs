@@ -122,9 +122,9 @@ pub async fn within(test: impl Future<Output = ()>) {
 pub fn build() -> &'static PathBuf {
     static EXAMPLES: OnceLock<PathBuf> = OnceLock::new();
     EXAMPLES.get_or_init(|| {
-        // Cargo puts tests into `<target>/<profile>/deps`.
+        // Cargo puts tests into `<target>/<profile>/build/<package>/<hash>/out`.
         let test = env::current_exe().expect("the path of the test is known");
-        let profile = test.ancestors().nth(2).expect("the test is in the directory of its profile");
+        let profile = test.ancestors().nth(5).expect("the test is in the directory of its profile");
         let workspace =
             Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("this is `tests/helpers/support`");
 
