@@ -46,7 +46,7 @@ where
 type Boxed<R, E> = Pin<Box<dyn Future<Output = Result<Response<ResponseBody<R>>, E>> + Send>>;
 
 #[pin_project(project = KindProjection)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost each bypassed request an allocation")]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each bypassed request an allocation")]
 enum Kind<S, B, R>
 where
     S: Service<Request<B>, Response = Response<R>>,
