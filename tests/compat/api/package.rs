@@ -93,23 +93,24 @@ impl Package {
         rustdoc.args(enabled.iter().map(|feature| format!("--cfg=feature=\"{feature}\"")));
         // Only `cargo-semver-checks` needs private items, and they take most of the time.
         rustdoc.args((features == Features::All).then_some("--document-private-items"));
-        for (name, library) in self.libraries() {
-            rustdoc.arg(format!("--extern={name}={}", library.display()));
-            rustdoc.arg(format!("-Ldependency={}", library.parent().expect("it is in a directory").display()));
-        }
+        rustdoc.args(self.library_flags());
         succeed(rustdoc.arg("--out-dir").arg(&directory));
         directory.join("tower_singleflight.json")
     }
 
-    /// Returns the built dependencies, each with the name under which the crate uses it.
-    fn libraries(&self) -> Vec<(String, PathBuf)> {
+    /// Returns the flags with which rustdoc finds the built dependencies, each under the name that the crate uses for it.
+    fn library_flags(&self) -> BTreeSet<String> {
         static CHECKOUT: LazyLock<String> =
             LazyLock::new(|| release::build("build-checkout").expect("the checkout cannot be built"));
         let messages = if self.is_release { release::artifacts() } else { &CHECKOUT };
         let messages = messages.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let artifacts: Vec<_> = messages.filter(|message| message["reason"] == "compiler-artifact").collect();
 
-        let mut libraries = Vec::new();
+        // Each indirect dependency has a directory of its own.
+        let files = artifacts.iter().flat_map(|artifact| list(&artifact["filenames"]));
+        let directories = files.filter_map(|file| Path::new(text(file)).parent());
+        let mut flags: BTreeSet<_> = directories.map(|path| format!("-Ldependency={}", path.display())).collect();
+
         for dependency in list(&self.manifest["dependencies"]).filter(|dependency| dependency["kind"].is_null()) {
             // The id of a package ends with `#name@version`.
             let name = format!("#{}@", text(&dependency["name"]));
@@ -126,10 +127,10 @@ impl Package {
                     continue;
                 };
                 let name = dependency["rename"].as_str().unwrap_or(text(&artifact["target"]["name"]));
-                libraries.push((name.replace('-', "_"), file.into()));
+                flags.insert(format!("--extern={}={file}", name.replace('-', "_")));
             }
         }
-        libraries
+        flags
     }
 }
 
