@@ -19,7 +19,7 @@ pub(crate) fn lease(event: LeaseEvent) {
         LeaseEvent::Hedged => ("hedged", "clients have given up on running work, which may hang: it runs once more"),
         LeaseEvent::Poisoned => (
             "poisoned",
-            "the work of a key has failed or given an uncached 404 several times in a row, or its leaders have died, so replicas no longer share it: look for errors or crashes of the handler, or cache frequent 404s with `share`",
+            "the work of a key has failed several times in a row, or its leaders have died, so replicas no longer share it: look for errors or crashes of the handler; an uncached 404 counts as a failure, so cache frequent ones with `share`",
         ),
     };
     Series::new("singleflight_leases_total", &[("event", label)]).counter().increment(1);
