@@ -24,6 +24,8 @@ mod at_hand;
 #[doc(hidden)]
 pub mod attempts;
 mod backoff;
+#[expect(clippy::disallowed_methods, reason = "compares the monotonic clock with the wall clock")]
+pub(crate) mod clock;
 #[cfg(any(test, feature = "contract"))]
 #[cfg_attr(docsrs, doc(cfg(feature = "contract")))]
 #[allow(clippy::unwrap_used, reason = "these are tests")]

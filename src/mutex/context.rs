@@ -10,7 +10,6 @@ use tokio::{
 };
 
 use super::{
-    clock::Clock,
     config::Config,
     error::LockError,
     local_queue::{PendingRelease, ProcessLocks, next_seq},
@@ -20,6 +19,7 @@ use super::{
 use crate::{
     backend::{
         Backoff,
+        clock::Clock,
         lock::{AcquireReply, TokenText},
     },
     protocol::{

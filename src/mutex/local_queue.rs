@@ -17,11 +17,10 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    clock::Clock,
     error::{LockError, NodeOutcome, QuorumError, Taken},
 };
 use crate::{
-    backend::lock::LockKey,
+    backend::{clock::Clock, lock::LockKey},
     key::Key,
     protocol::{quorum::LockValidity, time},
     sync::lock,

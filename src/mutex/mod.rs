@@ -34,8 +34,6 @@
 
 mod acquisition;
 mod attempts;
-#[expect(clippy::disallowed_methods, reason = "this is the clock of all locks of the process")]
-mod clock;
 mod config;
 mod context;
 mod error;

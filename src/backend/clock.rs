@@ -17,7 +17,7 @@ const NOISE: Duration = Duration::from_millis(1);
 /// The time after which a task that only waits for the end of a lease notices a suspension.
 const CHECK: Duration = Duration::from_secs(1);
 
-pub(super) struct Clock {
+pub(crate) struct Clock {
     origin: Instant,
     /// `None` if the leases are measured on this machine's monotonic clock too.
     wall: Option<Mutex<WallClock>>,
@@ -31,13 +31,13 @@ struct WallClock {
 }
 
 impl Clock {
-    pub(super) fn new(follows_wall_clock: bool) -> Self {
+    pub(crate) fn new(follows_wall_clock: bool) -> Self {
         let origin = Instant::now();
         let wall = WallClock { origin: SystemTime::now(), skipped: Duration::ZERO };
         Self { origin, wall: follows_wall_clock.then(|| Mutex::new(wall)) }
     }
 
-    pub(super) fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         let Some(wall) = &self.wall else { return self.origin.elapsed() };
         let mut wall = lock(wall);
         let (before, time, after) = (self.origin.elapsed(), SystemTime::now(), self.origin.elapsed());
@@ -46,12 +46,12 @@ impl Clock {
     }
 
     /// Returns the instant at which this much time has elapsed, unless the machine is suspended before.
-    pub(super) fn instant(&self, elapsed: Duration) -> Instant {
+    pub(crate) fn instant(&self, elapsed: Duration) -> Instant {
         self.origin + elapsed.saturating_sub(self.wall.as_ref().map_or(Duration::ZERO, |wall| lock(wall).skipped))
     }
 
     /// Returns how long a timer may be trusted.
-    pub(super) fn longest_sleep(&self) -> Duration {
+    pub(crate) fn longest_sleep(&self) -> Duration {
         if self.wall.is_some() { CHECK } else { Duration::MAX }
     }
 }
