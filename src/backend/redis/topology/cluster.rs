@@ -111,8 +111,26 @@ pub(crate) struct Route<'a> {
 pub(crate) struct SlotMap {
     ranges: Ranges,
     servers: BTreeMap<Host, Arc<Server>>,
-    /// When each migrating slot first held up an operation. A migration that ends replaces the whole map.
-    held_up: Mutex<BTreeMap<Slot, Instant>>,
+    /// A migration that succeeds replaces the whole map. One that is aborted changes nothing, and shows only as a pause.
+    held_up: Mutex<BTreeMap<Slot, HeldUp>>,
+}
+
+/// When a migrating slot has held up the first and the last operation of a series.
+#[derive(Debug)]
+struct HeldUp {
+    first: Instant,
+    last: Instant,
+}
+
+impl HeldUp {
+    /// Notes a further operation. Returns whether the slot has held them up for [`STUCK`], without a pause of that length.
+    fn is_stuck_at(&mut self, now: Instant) -> bool {
+        if now - self.last >= STUCK {
+            self.first = now;
+        }
+        self.last = now;
+        now - self.first >= STUCK
+    }
 }
 
 impl Cluster {
@@ -224,8 +242,10 @@ impl Route<'_> {
 
     /// Reports the slot if its migration does not end. This cannot wait for the end of the budget, when the caller may be gone.
     fn note_held_up(&mut self) {
-        let since = *lock(&self.map.held_up).entry(self.slot).or_insert_with(Instant::now);
-        if since.elapsed() >= STUCK
+        let now = Instant::now();
+        let new = HeldUp { first: now, last: now };
+        let is_stuck = lock(&self.map.held_up).entry(self.slot).or_insert(new).is_stuck_at(now);
+        if is_stuck
             && let Some(owner) = self.map.owner(self.slot)
             && !mem::replace(&mut self.is_reported, true)
         {
@@ -290,8 +310,7 @@ async fn supervise(
                     servers.entry(host.clone()).or_insert_with(|| {
                         let server = known().unwrap_or_else(new);
                         server.writes.set_key(if purge_node == Some(host) {
-                            let [beside_purges, ..] = local.names.probe_with_mark();
-                            beside_purges
+                            local.roster.probe_key()
                         } else {
                             local.names.probe(*first..=*last)
                         });
@@ -488,6 +507,16 @@ mod tests {
 
     fn text(text: &str) -> Value {
         Value::BulkString(text.into())
+    }
+
+    /// Fails if the first operation of a later resharding is reported, or if a migration that lasts is not.
+    #[test]
+    fn aborted_migration_does_not_count_for_the_next() {
+        let start = Instant::now();
+        let mut slot = HeldUp { first: start, last: start };
+        for (second, expected) in [(1, false), (600, false), (602, false), (604, true), (605, true), (700, false)] {
+            assert_eq!(slot.is_stuck_at(start + Duration::from_secs(second)), expected, "at {second} s");
+        }
     }
 
     /// Fails if a server without a host name is taken for the one that was asked.
