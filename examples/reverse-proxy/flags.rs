@@ -40,9 +40,9 @@ pub struct Flags {
     /// Memory for copies of cached results, which then need no exchange with Redis. With 0, there are none.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub near_cache_mb: usize,
-    /// Time that each write waits, so that no copy misses it afterwards. Use the same value on all proxies. With 0, writes do not wait.
-    #[arg(long, value_name = "N", default_value = "0", value_parser = near_cache_lag)]
-    pub near_cache_lag_ms: Duration,
+    /// Time that each write waits, so that no copy misses it afterwards. It is 20 with a near cache. With 0, copies can miss a write.
+    #[arg(long, value_name = "N", value_parser = near_cache_lag)]
+    pub near_cache_lag_ms: Option<Duration>,
     /// Time for which this proxy serves its own copies of responses while Redis is unavailable. With 0, it keeps none.
     #[arg(long, value_name = "N", default_value = "0", value_parser = milliseconds)]
     pub outage_ttl_ms: Duration,

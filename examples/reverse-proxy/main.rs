@@ -55,12 +55,14 @@ async fn main() -> Result<(), BoxError> {
     log::write(flags.mode);
     // Connects in the background, so that the proxy starts without Redis too.
     let connect = |url| {
-        Redis::builder(NAME)
+        let builder = Redis::builder(NAME)
             .budget(flags.redis_budget_ms)
             .near_cache(flags.near_cache_mb << 20)
-            .near_cache_lag(flags.near_cache_lag_ms)
-            .outage_cache(flags.outage_ttl_ms, 64 << 20)
-            .connect_lazy(url)
+            .outage_cache(flags.outage_ttl_ms, 64 << 20);
+        match flags.near_cache_lag_ms {
+            Some(lag) => builder.near_cache_lag(lag).connect_lazy(url),
+            None => builder.connect_lazy(url),
+        }
     };
     let redis = flags.redis.as_deref().map(connect).transpose().map_err(|error| format!("--redis: {error}"))?;
     if let Some(redis) = redis.clone() {

@@ -1,9 +1,12 @@
-//! The clock by which a holder judges its lease.
+//! The clock by which a holder judges its lease, and a near cache its proofs.
 //!
 //! The monotonic clock stops while a machine is suspended, and the wall clock can be set back. This one never runs slower than either.
 
 use std::{
-    sync::Mutex,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -21,6 +24,9 @@ pub(crate) struct Clock {
     origin: Instant,
     /// `None` if the leases are measured on this machine's monotonic clock too.
     wall: Option<Mutex<WallClock>>,
+    /// Copies of the two values in `wall`, in microseconds, so that a reading takes no lock.
+    wall_origin: AtomicU64,
+    skipped: AtomicU64,
 }
 
 struct WallClock {
@@ -34,26 +40,46 @@ impl Clock {
     pub(crate) fn new(follows_wall_clock: bool) -> Self {
         let origin = Instant::now();
         let wall = WallClock { origin: SystemTime::now(), skipped: Duration::ZERO };
-        Self { origin, wall: follows_wall_clock.then(|| Mutex::new(wall)) }
+        let wall_origin = AtomicU64::new(micros_of(wall.origin));
+        Self { origin, wall: follows_wall_clock.then(|| Mutex::new(wall)), wall_origin, skipped: AtomicU64::new(0) }
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
-        let Some(wall) = &self.wall else { return self.origin.elapsed() };
-        let mut wall = lock(wall);
-        let (before, time, after) = (self.origin.elapsed(), SystemTime::now(), self.origin.elapsed());
-        wall.compare(time, before, after);
-        after + wall.skipped
+        self.read(Instant::now()).0
+    }
+
+    /// Returns the time that has elapsed until `now`, and the part of it that the monotonic clock has skipped.
+    pub(crate) fn read(&self, now: Instant) -> (Duration, Duration) {
+        let monotonic = now.saturating_duration_since(self.origin);
+        let Some(wall) = &self.wall else { return (monotonic, Duration::ZERO) };
+
+        let expected = self.wall_origin.load(Ordering::Acquire) + monotonic.as_micros() as u64;
+        if micros_of(SystemTime::now()).abs_diff(expected) > NOISE.as_micros() as u64 {
+            let mut wall = lock(wall);
+            let (before, time, after) = (self.origin.elapsed(), SystemTime::now(), self.origin.elapsed());
+            wall.compare(time, before, after);
+            // The origin comes last, because it tells other threads that there is no jump to look for.
+            self.skipped.store(wall.skipped.as_micros() as u64, Ordering::Release);
+            self.wall_origin.store(micros_of(wall.origin), Ordering::Release);
+        }
+
+        let skipped = Duration::from_micros(self.skipped.load(Ordering::Acquire));
+        (monotonic + skipped, skipped)
     }
 
     /// Returns the instant at which this much time has elapsed, unless the machine is suspended before.
     pub(crate) fn instant(&self, elapsed: Duration) -> Instant {
-        self.origin + elapsed.saturating_sub(self.wall.as_ref().map_or(Duration::ZERO, |wall| lock(wall).skipped))
+        self.origin + elapsed.saturating_sub(Duration::from_micros(self.skipped.load(Ordering::Acquire)))
     }
 
     /// Returns how long a timer may be trusted.
     pub(crate) fn longest_sleep(&self) -> Duration {
         if self.wall.is_some() { CHECK } else { Duration::MAX }
     }
+}
+
+fn micros_of(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }
 
 impl WallClock {

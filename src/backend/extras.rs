@@ -144,6 +144,9 @@ pub trait Extras: Send + Sync + 'static {
         false
     }
 
+    /// Notes the start of a database write. If this process disappears, other replicas purge `tag`.
+    fn note_write(&self, tag: Tag) {}
+
     /// Applies a write to at least one primary key and its variants with one command, and opens its window. Returns `None` if the backend
     /// can only invalidate, or needs a command for each key.
     fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {

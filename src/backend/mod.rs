@@ -45,6 +45,8 @@ mod memory_or_redis;
 #[cfg(feature = "redis")]
 #[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
 mod near_cache;
+#[expect(clippy::disallowed_methods, reason = "measures the time since a change")]
+mod near_wait;
 #[doc(hidden)]
 pub mod outage;
 #[expect(clippy::disallowed_methods, reason = "measures the delay of a timer")]

@@ -24,6 +24,7 @@ use self::renewal::Renewal;
 use super::{
     AtHand, Fence, Found, FreshTime, Ledger, Lifetimes, Provenance, Record, Subject, Tag, Tags, Use,
     at_hand::KeptPayload,
+    clock::Clock,
     outage::{Mark, OutageCache},
     record::fresh_until_refresh,
 };
@@ -51,6 +52,9 @@ const COUNTERS: usize = 1 << 16;
 
 /// A copy that only serves outages is replaced by a read of the same record after this time, so that most hits do not write.
 const RECOPY: Duration = Duration::from_secs(1);
+
+/// A longer suspension of the machine discards all copies, whose ages did not grow meanwhile. Any suspension ends the proofs.
+const SUSPENDED: Duration = Duration::from_millis(100);
 
 /// What the copies are for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,7 +89,9 @@ pub(super) struct NearCache {
     usable_until: AtomicU64,
     /// The number of [`Suspension`]s.
     suspensions: AtomicU32,
-    origin: Instant,
+    clock: Clock,
+    /// How many microseconds the clock had skipped when the copies were last discarded.
+    skipped: AtomicU64,
     monitor: NearMonitor,
 }
 
@@ -158,7 +164,7 @@ impl Counters {
 
 impl NearCache {
     /// Returns `None` if the settings need no copies.
-    pub(super) fn new(NearSettings { hit_bytes, outage, lag }: NearSettings) -> Option<Self> {
+    pub(super) fn new(NearSettings { hit_bytes, outage, lag }: NearSettings, clock: Clock) -> Option<Self> {
         let bytes = hit_bytes.max(outage.map_or(0, |(_, bytes)| bytes));
         let overhead = if hit_bytes > 0 { OVERHEAD + DECODED } else { OVERHEAD };
         (bytes > 0).then(|| Self {
@@ -172,9 +178,15 @@ impl NearCache {
             connections: AtomicU64::new(0),
             usable_until: AtomicU64::new(0),
             suspensions: AtomicU32::new(0),
-            origin: Instant::now(),
+            clock,
+            skipped: AtomicU64::new(0),
             monitor: NearMonitor::default(),
         })
+    }
+
+    /// Returns the lag that writers must wait for, if there are hits with one.
+    pub(super) fn lag(&self) -> Option<Duration> {
+        self.renewal.as_ref().map(|_| self.lag)
     }
 
     pub(super) fn for_outages(&self) -> Option<&dyn OutageCache> {
@@ -217,6 +229,7 @@ impl NearCache {
     pub(super) fn get(&self, key: &Key, ledger: &Ledger, lacks_purges: impl FnOnce() -> bool) -> Option<AtHand> {
         let copy = self.serves_hits.then(|| self.copies.get(key))??;
         let now = Instant::now();
+        let local_now = self.local(now);
         // Read first: the other numbers are then at least as new as this proof.
         let usable_until = time::Instant::from_micros(self.usable_until.load(Ordering::Acquire));
         // Before the verdict. Otherwise the ledger accepts the copy, another task fetches the missed purge, and the gap is gone.
@@ -233,7 +246,6 @@ impl NearCache {
             }
             return None;
         }
-        let local_now = self.local(now);
         if local_now >= usable_until {
             return None;
         }
@@ -265,9 +277,16 @@ impl NearCache {
         self.outage.iter().for_each(|outage| outage.writes.count(primary));
     }
 
-    /// Returns this point on the clock of the cache.
-    pub(super) fn local(&self, at: Instant) -> time::Instant<time::Local> {
-        time::Instant::ZERO.after(at.saturating_duration_since(self.origin))
+    /// Returns the present on the clock of the cache, which goes on while the machine is suspended.
+    pub(super) fn local(&self, now: Instant) -> time::Instant<time::Local> {
+        let (elapsed, skipped) = self.clock.read(now);
+        let skipped = time::Instant::<time::Local>::ZERO.after(skipped);
+        if skipped.since(time::Instant::from_micros(self.skipped.load(Ordering::Acquire))) > SUSPENDED {
+            self.change_inboxes(Inboxes::start_over);
+            self.copies.clear();
+            self.skipped.store(skipped.as_micros(), Ordering::Release);
+        }
+        time::Instant::ZERO.after(elapsed)
     }
 
     fn known(&self, counter: u16) -> Known {
@@ -308,6 +327,8 @@ impl OutageCache for NearCache {
             return None;
         }
 
+        // Discards the copies after a suspension.
+        self.local(Instant::now());
         let copy = self.copies.get(key)?;
         // Read first: a write that comes after the following checks then also ends a result that stands in for this copy.
         let writes = outage.writes.get(copy.counter);
@@ -434,7 +455,7 @@ impl NearInbox {
             if let Some(outage) = cache.outage.as_ref().filter(|_| until > time::Instant::ZERO) {
                 let mut proved = lock(&outage.proved);
                 let before = proved.at.filter(|_| proved.connections == inboxes.connections());
-                let oldest = cache.origin + until.before(BOUND).since(time::Instant::ZERO);
+                let oldest = cache.clock.instant(until.before(BOUND).since(time::Instant::ZERO));
                 let at = if knows_purges { Some(oldest) } else { before };
                 *proved = Proved { connections: inboxes.connections(), at };
             }

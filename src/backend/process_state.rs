@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{ledger::Ledger, tag_case::TagCase};
+use super::{ledger::Ledger, near_wait::NearWait, tag_case::TagCase};
 #[cfg(feature = "redis")]
 use crate::monitor::BackendMonitor;
 #[cfg(feature = "admin")]
@@ -41,8 +41,7 @@ pub struct ProcessState {
     /// Adds to the unfinished tasks what would otherwise be sent only later.
     pub(crate) before_drain: Arc<OnceLock<fn(&Self)>>,
     pub(crate) ledger: Arc<Ledger>,
-    /// For how long the near caches of other replicas can miss a write. It is zero unless they promise to see each one that has returned.
-    pub(crate) near_cache_lag: Duration,
+    pub(crate) near_wait: Arc<NearWait>,
     /// The store's clock goes on while this machine is suspended.
     pub(crate) has_remote_clock: bool,
     pub(crate) tag_case: Arc<TagCase>,
@@ -75,7 +74,7 @@ impl Default for ProcessState {
             stops: Arc::new(watch::Sender::new(0)),
             before_drain: Arc::default(),
             ledger: Arc::default(),
-            near_cache_lag: Duration::ZERO,
+            near_wait: Arc::default(),
             has_remote_clock: false,
             tag_case: Arc::default(),
             codec_monitor: Arc::default(),
@@ -118,17 +117,20 @@ impl ProcessState {
         state
     }
 
-    /// Waits until no near cache can miss the writes that the store has acknowledged so far.
+    /// Waits until no near cache can miss the writes that the store may have applied so far.
     ///
     /// Each call that promises a visible change does this last, once for all its keys and tags, and outside its budget.
     pub(crate) async fn wait_for_near_caches(&self) {
-        if !self.near_cache_lag.is_zero() {
-            sleep(self.near_cache_lag).await;
+        let remaining = self.near_wait.remaining();
+        if !remaining.is_zero() {
+            sleep(remaining).await;
         }
     }
 
     /// Waits until no task is unfinished, for `limit` at most. Warns if it gives up, or is cancelled, while invalidations remain.
-    pub(super) async fn drain(&self, limit: Duration) {
+    ///
+    /// Returns whether all tasks have ended.
+    pub(super) async fn drain(&self, limit: Duration) -> bool {
         /// A program can go on after a drain, also after one that was cancelled.
         struct Draining<'a> {
             state: &'a ProcessState,
@@ -158,6 +160,7 @@ impl ProcessState {
             self.unfinished.wait().await;
         };
         draining.is_complete = timeout(limit, drain).await.is_ok();
+        draining.is_complete
     }
 
     pub(super) fn begin_shutdown(&self) {

@@ -78,7 +78,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
     pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, set_fresh_time: Option<SetFreshTime<T>>) -> Self {
         let state = backend.process_state();
         let ledger = Arc::clone(&state.ledger);
-        let has_lag = !state.near_cache_lag.is_zero();
+        let has_lag = !state.near_wait.own.is_zero();
         Self { flights: state.get(), reads: state.get(), ledger, has_lag, backend, codec, set_fresh_time }
     }
 

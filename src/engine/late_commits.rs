@@ -348,7 +348,7 @@ impl Drop for Task {
         if schedule.is_some_and(|schedule| schedule.urgent.is_some()) {
             log_due!(
                 WARN ONCE, schedules.warnings, "shutdown";
-                "the runtime has shut down during a write, so results can stay outdated for their TTL: stop all writers, and then \
+                "the runtime has shut down during a write, so results can be outdated for a while: stop all writers, and then \
                  call the backend's `drain`"
             );
         }

@@ -422,6 +422,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.process_state().attached_writes.token()
     }
 
+    /// Has other replicas purge `tag`, or else everything, if this process disappears. The write must be [attached](Self::attach_write).
+    pub(crate) fn note_write(&self, tag: Option<Tag>) {
+        self.backend.extras().note_write(tag.unwrap_or(Tag::EVERYTHING));
+    }
+
     /// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
     pub(crate) fn within_budget<F: Future>(&self, key: &Key, request: F) -> impl Future<Output = Option<F::Output>> {
         within_budget(&self.backend, key, request)

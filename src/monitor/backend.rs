@@ -22,7 +22,7 @@ use super::{
     metrics::{Series, describe},
     outages::Outages,
 };
-use crate::{bounded::Throttle, sync::lock};
+use crate::{bounded::Throttle, protocol::writers::SILENCE, sync::lock};
 
 /// The time between two checks if replicas share results again.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -117,8 +117,8 @@ impl BackendMonitor {
     pub(crate) fn lag_on_cluster(&self) {
         log!(
             WARN,
-            "`near_cache_lag` cannot be kept on a redis cluster, so this replica has no near cache hits, and each hit asks redis: \
-             remove `near_cache_lag` and `near_cache`, or only the lag if hits may miss a write for a moment"
+            "a near cache cannot see every write on a redis cluster, so this replica has no near cache hits, and each hit asks redis: \
+             remove `near_cache`, or set `near_cache_lag` to zero if hits may miss a write for a moment"
         );
     }
 
@@ -253,10 +253,19 @@ impl NearMonitor {
         log_due!(
             WARN EACH_MINUTE, self.warnings, "too far";
             "redis is too far away for a `near_cache_lag` of {lag:?}, or this process is overloaded: a round trip takes {delay:.1?}, \
-             so hits ask redis although writes still wait. Set the lag to at least four round trips on all replicas and jobs, or \
-             remove it together with `near_cache`"
+             so hits ask redis although writes still wait. Set the lag to at least four round trips, or remove `near_cache`"
         );
     }
+}
+
+/// Reports the purge for writers that have fallen silent.
+pub(crate) fn lost_writers(processes: usize, is_everything: bool) {
+    let purge = if is_everything { "purged the whole cache" } else { "expired the responses of their layers" };
+    log!(
+        WARN,
+        "processes that had written have not reached redis for {SILENCE:?} ({processes} in all), so their invalidations may be lost, \
+         and this replica has {purge}: call `drain` before a process exits, which avoids this"
+    );
 }
 
 /// An exchange whose duration is recorded.

@@ -106,8 +106,8 @@ pub(crate) fn undelivered(invalidations: usize) {
     log!(
         WARN,
         "`drain` has given up on invalidations that the backend has not confirmed (at least {invalidations}): if this process \
-         exits now, other replicas serve outdated results until their TTL ends, so call `purge_all` from a process that \
-         reaches the backend"
+         exits now, other replicas purge the results of its layers and of `Group::write` when they miss it, but not those of plain \
+         invalidations, so call `purge_all` for these from a process that reaches the backend"
     );
 }
 

@@ -51,7 +51,7 @@ mod verified;
 #[cfg(all(feature = "__monitor", feature = "redis"))]
 pub(crate) use self::backend::time_round_trip;
 #[cfg(feature = "redis")]
-pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor};
+pub(crate) use self::backend::{BackendMonitor, ConnectionMonitor, NearMonitor, lost_writers};
 #[cfg(all(feature = "__monitor", not(feature = "admin")))]
 use self::no_activity as activity;
 #[cfg(not(feature = "admin"))]

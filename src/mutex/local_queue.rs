@@ -16,9 +16,7 @@ use tokio::{
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
-use super::{
-    error::{LockError, NodeOutcome, QuorumError, Taken},
-};
+use super::error::{LockError, NodeOutcome, QuorumError, Taken};
 use crate::{
     backend::{clock::Clock, lock::LockKey},
     key::Key,

@@ -19,4 +19,6 @@ pub mod quorum;
 pub mod store;
 pub mod time;
 pub mod validity;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` ends with its only writer"))]
+pub mod writers;
 pub mod writes;

@@ -5,8 +5,8 @@
 //! through the store. Messages on one connection keep their order, so all changes from before the last proof have arrived with it.
 //!
 //! With a *lag*, a copy is a hit only for that long after a proof was sent, and a writer returns that long after the store has applied its
-//! change. A read that starts later therefore needs a proof from after the change, which arrives behind its message. This needs no list of
-//! replicas and no common clock, so a slow or dead replica delays nobody.
+//! change. A read that starts later therefore needs a proof from after the change, which arrives behind its message. A reader records its lag in the store before
+//! each periodic proof, and a writer reads it after its change. If it finds none, the next proof comes after that change too.
 //!
 //! Redis's `CLIENT TRACKING` is not used, because several managed services lack it, and Redis would have to remember
 //! every key that each replica has read.
@@ -20,6 +20,17 @@ use super::time::{Instant, Local};
 
 /// A copy is not used if its record may have been changed longer ago than this.
 pub const BOUND: Duration = Duration::from_secs(2);
+
+/// The lag of a near cache that has no other.
+pub const DEFAULT_LAG: Duration = Duration::from_millis(20);
+
+/// The store keeps a recorded lag for this long.
+pub const LAG_HOLD: Duration = Duration::from_secs(5);
+
+/// Returns whether a periodic proof may follow a lag that was `recorded` then. The hits that it admits must end before the [`LAG_HOLD`].
+pub fn is_lag_held(recorded: Instant<Local>, now: Instant<Local>) -> bool {
+    now.since(recorded) + BOUND < LAG_HOLD
+}
 
 /// Why a proof was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

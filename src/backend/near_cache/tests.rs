@@ -129,8 +129,10 @@ fn copies_are_not_used_for_too_long_in_any_history() {
         let world = Rc::new(RefCell::new(world));
         let tasks = LocalSet::new();
         tasks.block_on(&runtime, async {
-            let cache =
-                Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }).unwrap());
+            let cache = Arc::new(
+                NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }, Clock::new(false))
+                    .unwrap(),
+            );
             let key = Key::builder("test").finish();
             let parts = [
                 spawn_local(read(Rc::clone(&world), Arc::clone(&cache), key.clone())),
@@ -153,7 +155,7 @@ fn copies_are_not_used_for_too_long_in_any_history() {
 /// Returns a cache for outages of 10 s with a proven connection, and a copy of a record that is fresh for an hour.
 fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
     let settings = NearSettings { outage: Some((Duration::from_secs(10), 1 << 20)), ..NearSettings::default() };
-    let cache = Arc::new(NearCache::new(settings).unwrap());
+    let cache = Arc::new(NearCache::new(settings, Clock::new(false)).unwrap());
     let inbox = NearInbox::new(Arc::clone(&cache));
     inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
 
@@ -253,7 +255,9 @@ async fn copy_for_outages_lasts_until_every_server_has_proved_itself_again() {
 
 /// Returns a cache with a proven connection and a copy that is a hit, and a ledger without gaps.
 fn copy_for_hits() -> (Arc<NearCache>, NearInbox, Key, Ledger) {
-    let cache = Arc::new(NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }).unwrap());
+    let cache = Arc::new(
+        NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }, Clock::new(false)).unwrap(),
+    );
     let inbox = NearInbox::new(Arc::clone(&cache));
     inbox.proved(ProofKind::Periodic, cache.local(Instant::now()), true);
     let ledger = Ledger::default();

@@ -21,17 +21,24 @@ use super::{
     handle::Redis,
     head_reads::HeadReads,
     local::{Local, RedisSettings},
+    lost_writers::watch_writers,
     purges::{PurgeStore, restart_check},
     replay::replay_writes,
     retention::Retention,
+    roster::Roster,
     server::Server,
     sweeper::Sweeper,
     topology::{Servers, cluster::Cluster},
 };
-use crate::backend::{
-    BUDGET, BackendError, ErrorKind, MAX_NEAR_CACHE_LAG, ProcessState, Watches,
-    near_cache::{NearCache, NearSettings},
-    transport::Ports,
+use crate::{
+    backend::{
+        BUDGET, BackendError, ErrorKind, MAX_NEAR_CACHE_LAG, ProcessState, Watches,
+        clock::Clock,
+        near_cache::{NearCache, NearSettings},
+        near_wait::NearWait,
+        transport::Ports,
+    },
+    protocol::near::DEFAULT_LAG,
 };
 
 impl Redis {
@@ -115,6 +122,7 @@ pub struct RedisBuilder {
     application: String,
     settings: RedisSettings,
     near_cache: NearSettings,
+    near_cache_lag: Option<Duration>,
     credentials: Option<CredentialSource>,
     sentinel_credentials: Option<Credentials>,
     address_map: Option<AddressMap>,
@@ -135,11 +143,13 @@ impl RedisBuilder {
             inline_limit: 8 * 1024,
             breaker_pause: Duration::from_secs(1),
             accepts_eviction: false,
+            is_simulated: false,
         };
         Self {
             application,
             settings,
             near_cache: NearSettings::default(),
+            near_cache_lag: None,
             credentials: None,
             sentinel_credentials: None,
             address_map: None,
@@ -221,9 +231,9 @@ impl RedisBuilder {
     /// Enables a near cache (an in-process L1 cache) of up to `bytes` for responses and values. A local hit needs no round trip
     /// to Redis. Default: none.
     ///
-    /// A write on another replica takes effect here when its notification arrives, usually within a millisecond. If the
-    /// connection to Redis is lost, local copies are served for at most 2 s. A write on this replica takes effect immediately.
-    /// Add [`near_cache_lag`](Self::near_cache_lag) if a read must see every write that has returned on another replica.
+    /// A read that starts after a write has returned sees that write, on any replica. In exchange, **each write of the application
+    /// takes 20 ms longer**, also in a process without a near cache. On a cluster, or if Redis is over 10 ms away, there are no local
+    /// hits until you set [`near_cache_lag`](Self::near_cache_lag).
     ///
     /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy counts with the uncompressed size of its result, its key
     /// and its tags, about 700 bytes for bookkeeping, and 1 KiB for its decoded value. A larger [`Group`](crate::Group) value, or
@@ -236,19 +246,18 @@ impl RedisBuilder {
         self
     }
 
-    /// Gives the [`near_cache`](Self::near_cache) read-your-writes consistency: a read that starts after a write has returned sees
-    /// that write, on any replica. In exchange, **each write takes `lag` longer**. Default: zero, which turns this off.
+    /// Sets how far the [`near_cache`](Self::near_cache) may lag behind Redis, which is also how long each write waits. Default: 20 ms
+    /// with a near cache, and otherwise zero.
     ///
-    /// A replica then serves its copies only while it has proof that it has received all invalidations older than `lag`, and otherwise
-    /// reads from Redis. Each invalidation, `put` and purge, and each write through a layer, returns `lag` after Redis has acknowledged it.
-    /// That wait is not part of the [`budget`](Self::budget).
+    /// A replica serves its copies only while it has proof that it has received all invalidations older than `lag`, and otherwise reads
+    /// from Redis. It records its lag there. Each invalidation, `put` and purge, and each write through a layer, waits for the longest
+    /// recorded lag, or for its own if that is longer. That wait is not part of the [`budget`](Self::budget).
     ///
-    /// **Set the same value on all replicas and jobs**, also on those without a near cache. Choose at least four round trips to Redis;
-    /// 10 to 20 ms suit a Redis in the same region. If Redis is too far away, hits ask Redis, and the log says so.
+    /// Choose at least four round trips to Redis. If Redis is too far away, hits ask Redis, and the log says so.
     ///
-    /// The guarantee holds on one server, and behind Sentinel except during a failover. On a cluster, this setting turns near cache hits
-    /// off, and writes do not wait. A cached result that is built from a value read in outer middleware or in a spawned task can miss a
-    /// write for its whole TTL. [Redis in production](crate::docs::redis#near-cache) has the costs and all limits.
+    /// **Zero gives up read-your-writes**: a hit can then miss another replica's write until its notification arrives, usually for
+    /// under a millisecond and at most for 2 s. It is the only lag with which a cluster has local hits. [Redis in
+    /// production](crate::docs::redis#near-cache) has the costs and all limits.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -257,7 +266,7 @@ impl RedisBuilder {
     ///
     /// let redis = Redis::builder("shop")
     ///     .near_cache(64 << 20)
-    ///     .near_cache_lag(Duration::from_millis(20))
+    ///     .near_cache_lag(Duration::from_millis(100)) // Redis is 25 ms away
     ///     .connect_lazy("redis://127.0.0.1/")?;
     /// # Ok(()) }
     /// ```
@@ -271,7 +280,7 @@ impl RedisBuilder {
             lag <= MAX_NEAR_CACHE_LAG,
             "near_cache_lag is {lag:?}, and each write would wait that long: set at most 2s"
         );
-        self.near_cache.lag = lag;
+        self.near_cache_lag = Some(lag);
         self
     }
 
@@ -395,6 +404,7 @@ impl RedisBuilder {
     where
         S: redis::aio::AsyncStream + Send + 'static,
     {
+        self.settings.is_simulated = true;
         self.simulated = Some(SimulatedNetwork(Arc::new(move || Ok(Box::pin(connect()?)))));
         self
     }
@@ -486,7 +496,7 @@ impl RedisBuilder {
     }
 
     fn open(self, address: &Address, tls: Option<Tls>) -> Result<Redis, BackendError> {
-        let Self { application, settings, mut near_cache, credentials, address_map, .. } = self;
+        let Self { application, settings, mut near_cache, near_cache_lag, credentials, address_map, .. } = self;
         let is_cluster = address.topology == Topology::Cluster;
         let names = Arc::new(Names::new(&application, address.info.redis_settings().db(), is_cluster)?);
         if Handle::try_current().is_err() {
@@ -496,26 +506,24 @@ impl RedisBuilder {
 
         let mut process_state = ProcessState::default();
         let monitor = Arc::clone(&process_state.backend_monitor);
+        near_cache.lag = near_cache_lag.unwrap_or(if near_cache.hit_bytes > 0 { DEFAULT_LAG } else { Duration::ZERO });
         // Each proof would go to every node, and a node that has given a slot away would still deliver proofs for its keys.
         if is_cluster && !near_cache.lag.is_zero() {
             monitor.lag_on_cluster();
             near_cache = near_cache.without_hits();
         }
-        process_state.near_cache_lag = near_cache.lag;
-        process_state.has_remote_clock = true;
-        #[cfg(feature = "__simulation")]
-        if self.simulated.is_some() {
-            process_state.has_remote_clock = false;
-        }
-
+        process_state.near_wait = Arc::new(NearWait::new(near_cache.lag));
+        process_state.has_remote_clock = !settings.is_simulated;
         #[cfg(feature = "admin")]
         process_state.process.set_backend(&application, names.database(), Arc::clone(&monitor));
         let purges = Arc::new(PurgeCopy::new(Arc::clone(&process_state.ledger.purges), &names, is_cluster));
         let local = Local {
+            roster: Arc::new(Roster::new(Arc::clone(&names), Arc::clone(&process_state.near_wait))),
+            near_wait: Arc::clone(&process_state.near_wait),
             names,
             ledger: Arc::clone(&process_state.ledger),
             purges,
-            near: NearCache::new(near_cache).map(Arc::new),
+            near: NearCache::new(near_cache, Clock::new(process_state.has_remote_clock)).map(Arc::new),
             settings,
             watches: Watches::default(),
             lock_watches: Watches::default(),
@@ -563,7 +571,8 @@ impl RedisBuilder {
         let retention = Arc::new(Retention::new(Arc::clone(&purges), process_state.unfinished.clone()));
         let trims = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&retention).run()));
         let sweeps = AbortOnDropHandle::new(tokio::spawn(Sweeper::new(local.clone(), Arc::clone(&servers)).run()));
-        let _tasks = [recoveries, trims, sweeps];
+        let writers = AbortOnDropHandle::new(tokio::spawn(watch_writers(Arc::clone(&purges))));
+        let _tasks = [recoveries, trims, sweeps, writers];
         let client = Arc::new(Client { process_state, local, servers, purges, retention, _tasks });
         tokio::spawn(replay_writes(Arc::downgrade(&client), due));
         Ok(Redis(client))

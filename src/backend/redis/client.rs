@@ -33,8 +33,8 @@ pub(super) struct Client {
     pub(super) servers: Arc<Servers>,
     pub(super) purges: Arc<PurgeStore>,
     pub(super) retention: Arc<Retention>,
-    /// The tasks that report recoveries, trim the list of purges, and remove expired lasting keys.
-    pub(super) _tasks: [AbortOnDropHandle<()>; 3],
+    /// The tasks that report recoveries, trim the list of purges, remove expired lasting keys, and purge for lost writers.
+    pub(super) _tasks: [AbortOnDropHandle<()>; 4],
 }
 
 impl Client {

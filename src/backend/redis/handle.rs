@@ -19,6 +19,7 @@ use crate::{
         LeaderSign, Owner, ProcessState, Purge, Reason, Record, Renewed, Superseded, Tag, Watch, Write, WriteKind,
         extras::{Extras, Pending, Reply},
         outage::OutageCache,
+        patient_timeout,
         permits::{PermitStore, Piggyback, ReportCarrier},
         transport::Transport,
     },
@@ -101,12 +102,12 @@ impl Redis {
     /// What a recent write of unknown outcome may have changed is invalidated once more.
     ///
     /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
-    /// Otherwise other replicas run the work again, and a write whose client has left can commit without invalidating. Choose a
-    /// `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also call it
-    /// before a serverless instance freezes. See [deployment](crate::docs::deployment).
+    /// Otherwise other replicas run the work again. If this process has written through a layer or
+    /// [`Group::write`](crate::Group::write), they also purge the cache about 15 s later, because its invalidations may be lost.
+    /// Choose a `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also
+    /// call it before a serverless instance freezes. See [deployment](crate::docs::deployment#graceful-shutdown).
     ///
-    /// If invalidations remain when it gives up, it logs their number. They are lost if the process then exits, so call
-    /// [`purge_all`](crate::Group::purge_all) from a process that reaches Redis.
+    /// If invalidations remain when it gives up, it logs their number.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -132,7 +133,13 @@ impl Redis {
     ///
     /// Cancel safe. The work continues.
     pub async fn drain(&self, limit: Duration) {
-        self.0.process_state.drain(limit).await;
+        let state = &self.0.process_state;
+        let started = Instant::now();
+        if state.drain(limit).await {
+            let owes_nothing = || state.attached_writes.is_empty() && state.ledger.log.undelivered() == 0;
+            let patience = self.budget().saturating_mul(2).min(limit.saturating_sub(started.elapsed()));
+            patient_timeout(patience, self.0.local.roster.leave(owes_nothing)).await;
+        }
     }
 
     pub(super) async fn begin_with(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
@@ -352,6 +359,10 @@ impl Extras for Redis {
 
     fn can_purge(&self) -> bool {
         true
+    }
+
+    fn note_write(&self, tag: Tag) {
+        self.0.local.roster.note_write(tag);
     }
 
     fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {

@@ -10,6 +10,7 @@ use std::{
 
 use super::{
     data::{known_records::KnownRecords, names::Names, purge_copy::PurgeCopy},
+    roster::Roster,
     used_indexes::UsedIndexes,
 };
 #[cfg(feature = "admin")]
@@ -19,6 +20,7 @@ use crate::{
         Found, Ledger, Watches,
         lock::LockMessage,
         near_cache::{Change, NearCache, NearRead},
+        near_wait::NearWait,
         transport::Ports,
     },
     key::Key,
@@ -35,6 +37,8 @@ pub(super) struct RedisSettings {
     pub(super) inline_limit: usize,
     pub(super) breaker_pause: Duration,
     pub(super) accepts_eviction: bool,
+    /// The network and the clock are simulated.
+    pub(super) is_simulated: bool,
 }
 
 /// The state that the connections to all servers share.
@@ -51,6 +55,8 @@ pub(super) struct Local {
     pub(super) awaited: Arc<Awaited>,
     pub(super) used_indexes: Arc<UsedIndexes>,
     pub(super) near: Option<Arc<NearCache>>,
+    pub(super) near_wait: Arc<NearWait>,
+    pub(super) roster: Arc<Roster>,
     #[cfg(feature = "admin")]
     pub(super) process: Arc<Process>,
     #[cfg(feature = "admin")]

@@ -25,7 +25,7 @@ mod data;
 mod error;
 #[expect(clippy::disallowed_methods, reason = "measures the time since the policy was checked")]
 mod eviction;
-#[expect(clippy::disallowed_methods, reason = "notes when a result was sent")]
+#[expect(clippy::disallowed_methods, reason = "notes when a result was sent, and measures a drain")]
 mod handle;
 mod head_reads;
 mod hedge;
@@ -37,6 +37,7 @@ mod lasting;
 mod leases;
 mod local;
 mod locks;
+mod lost_writers;
 #[cfg(not(feature = "admin"))]
 mod no_reports;
 mod permits;
@@ -48,6 +49,8 @@ mod replay;
 mod reports;
 #[expect(clippy::disallowed_methods, reason = "notes when a hold was sent")]
 mod retention;
+#[expect(clippy::disallowed_methods, reason = "chooses a random id, and measures the time since a probe")]
+mod roster;
 mod script;
 #[expect(clippy::disallowed_methods, reason = "measures the age of records, and chooses random keys and owners")]
 mod server;

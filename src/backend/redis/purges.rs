@@ -241,7 +241,7 @@ impl PurgeStore {
         args.extend(entries.iter().map(AsRef::as_ref));
         let keys = self.local.names.purges().each_ref().map(String::as_str);
         let call = script::PURGE.call(&keys, &args);
-        let reply = on_server!(self.route_to_purges(), |server| server.commands.run(&call))?;
+        let reply = on_server!(self.route_to_purges(), |server| server.change(&server.commands, None, &call))?;
 
         // The message may arrive later.
         let update = match &reply {

@@ -144,13 +144,21 @@ pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPL
 
 pub(super) static PROBE: LazyLock<String> =
     LazyLock::new(|| without_comments(concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua"))));
+pub(super) static PROBE_FLEET: LazyLock<String> = LazyLock::new(|| {
+    without_comments(concat!(include_str!("scripts/lib.lua"), include_str!("scripts/probe_fleet.lua"))) + "\n" + &PROBE
+});
+
+pub(super) static RECORD_LAG: LazyLock<String> = LazyLock::new(|| {
+    without_comments(concat!(include_str!("scripts/lib.lua"), include_str!("scripts/record_lag.lua")))
+});
+
 pub(super) static PROBE_CHANNELS: LazyLock<String> = LazyLock::new(|| {
     without_comments(concat!(include_str!("scripts/channels.lua"), include_str!("scripts/probe_channels.lua")))
 });
 
 /// Shortens the source of a script that is sent again and again.
 fn without_comments(source: &str) -> String {
-    source.lines().filter(|line| !line.starts_with("--")).collect::<Vec<_>>().join("\n")
+    source.lines().filter(|line| !line.trim_start().starts_with("--")).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns the source of `probe_mark.lua`. Each mark needs its own script, because all applications and databases share those.
@@ -160,7 +168,7 @@ pub(super) fn probe_mark(mark: &str, database: i64) -> String {
 
 /// A call of a script.
 ///
-/// It is sent as `EVALSHA`, and again as `EVAL` if the server does not know the script. This needs no permission for
+/// It is sent as `EVALSHA`, and again as `EVAL` by the first caller that finds the script missing. This needs no permission for
 /// `SCRIPT LOAD`, and a second round trip only after the server has lost its scripts.
 pub(super) struct ScriptCall<'a> {
     script: &'static Script,

@@ -26,6 +26,7 @@ use super::{
     },
     data::{
         known_records::KnownRecord,
+        lags::{longest_lag, read_lags},
         names::{hex, node_suffix},
         record,
         writes::{expire, writes_in},
@@ -35,7 +36,7 @@ use super::{
     leases::Leases,
     local::Local,
     reports::Reports,
-    script,
+    script::{self, ScriptCall},
     topology::slot::{Slot, slot_of},
     watchdog::Watchdog,
 };
@@ -127,7 +128,8 @@ impl Server {
         let purpose = Purpose { name: "locks", patience: settings.transfer_timeout / 2 + patience, ..purpose };
         let locks = connection(purpose, TimeLimits::for_waits(&settings));
 
-        let writes = Arc::new(WriteProbe::new((!local.is_cluster()).then_some(&local.names)));
+        let writes =
+            Arc::new(WriteProbe::new((!local.is_cluster()).then_some(&local.names), Arc::clone(&local.roster)));
         let probe = {
             let writes = Arc::clone(&writes);
             let commands = Arc::clone(&commands);
@@ -148,7 +150,7 @@ impl Server {
         let reports = Reports::new(&local, Arc::clone(&commands));
         let subscription = Arc::new(Subscription::new(endpoint.clone(), &local, reports.clone()));
         let leases = Arc::new(Leases::new(&local, &subscription));
-        let watchdog = Arc::new(Watchdog::new(endpoint.clone(), Arc::clone(&leases)));
+        let watchdog = Arc::new(Watchdog::new(endpoint.clone(), Arc::clone(&leases), settings));
         let proofs = local.near.clone().map(|near| {
             let prover = Prover::new(near, local.clone(), Arc::clone(&commands), Arc::clone(&writes));
             Arc::new(AbortOnDropHandle::new(tokio::spawn(prover.run(subscription.state.clone(), endpoint.clone()))))
@@ -623,7 +625,7 @@ impl Server {
             args.extend([&digest.0[..], is_variant, fence.as_bytes(), is_expiry]);
         }
         let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-        number(&connection.run(&script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
+        number(&self.change(connection, None, &script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
     }
 
     /// Returns the fence of each invalidation, or none if the write has only restarted the window of that key.
@@ -644,7 +646,7 @@ impl Server {
         args.extend(digests.iter().map(|digest| &digest.0[..]));
 
         let connection = if keys.len() > 1 { &self.commands.for_batch() } else { &*self.commands };
-        let reply = connection.run(&script::WRITE.call(&names, &args)).await?;
+        let reply = self.change(connection, None, &script::WRITE.call(&names, &args)).await?;
         (0..keys.len()).map(|index| number(&reply, index).map(Fence)).collect()
     }
 
@@ -720,13 +722,30 @@ impl Server {
         let script = if let Storing::Put = storing { &script::PUT } else { &script::COMPLETE };
         let call = script.call(keys, &args).in_family(family.as_deref());
 
-        let (reply, _) = match storing {
+        match storing {
             Storing::Complete(Some(piggyback)) => {
-                Box::pin(self.run_and_report(&script::COMPLETE_AND_REPORT, set, &call, None, piggyback)).await?
+                Ok(Box::pin(self.run_and_report(&script::COMPLETE_AND_REPORT, set, &call, None, piggyback)).await?.0)
             }
-            Storing::Complete(None) | Storing::Put => connection.run_between(set, &call, None).await?,
-        };
-        Ok(reply)
+            Storing::Complete(None) => Ok(connection.run_between(set, &call, None).await?.0),
+            Storing::Put => self.change(connection, set, &call).await,
+        }
+    }
+
+    /// Runs a script whose change near caches must not miss, and reads their lags in the same round trip. A cluster has no lags.
+    pub(super) async fn change(
+        &self,
+        connection: &Connection,
+        before: Option<Cmd>,
+        call: &ScriptCall<'_>,
+    ) -> Result<Value, Failure> {
+        let read = (!self.local.is_cluster()).then(|| read_lags(&self.local.names));
+        let mut sent = self.local.near_wait.send();
+        let replies = connection.run_between(before, call, read.as_ref()).await;
+        match &replies {
+            Ok((_, lags)) => sent.recorded = Some(longest_lag(lags)),
+            Err(failure) => sent.is_refused = failure.kind != ErrorKind::Unknown,
+        }
+        Ok(replies?.0)
     }
 
     /// Returns the argument from which `copies.lua` learns the near caches that a change concerns.

@@ -19,6 +19,7 @@ use super::{
     connection::endpoint::{Commands, Endpoint},
     error::Failure,
     leases::Leases,
+    local::RedisSettings,
 };
 use crate::{
     backend::{
@@ -47,29 +48,30 @@ static RUNTIME: LazyLock<Option<Handle>> = LazyLock::new(|| {
     handle.recv().ok()
 });
 
+/// Returns the runtime of the thread. That runs on the real clock, and nothing blocks a simulated runtime.
+pub(super) fn runtime_for(settings: &RedisSettings) -> Option<&'static Handle> {
+    if settings.is_simulated { None } else { RUNTIME.as_ref() }
+}
+
 /// Watches the leases on one server.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     endpoint: Endpoint,
     leases: Arc<Leases>,
+    settings: RedisSettings,
     /// `None` while no task runs.
     kept: Mutex<Option<Vec<Weak<WatchedLease>>>>,
 }
 
 impl Watchdog {
-    pub(super) fn new(endpoint: Endpoint, leases: Arc<Leases>) -> Self {
-        Self { endpoint, leases, kept: Mutex::default() }
+    pub(super) fn new(endpoint: Endpoint, leases: Arc<Leases>, settings: RedisSettings) -> Self {
+        Self { endpoint, leases, settings, kept: Mutex::default() }
     }
 
     /// Watches a lease until it is dropped.
     pub(super) fn keep(self: &Arc<Self>, lease: &KeptLease) {
-        // The thread runs on the real clock, and nothing blocks a simulated runtime.
-        #[cfg(feature = "__simulation")]
-        if self.endpoint.is_simulated() {
-            return;
-        }
+        let Some(runtime) = runtime_for(&self.settings) else { return };
 
-        let Some(runtime) = &*RUNTIME else { return };
         let mut kept = lock(&self.kept);
         if kept.is_none() {
             runtime.spawn(watch(Arc::downgrade(self)));

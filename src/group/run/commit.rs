@@ -45,33 +45,29 @@ impl<T: Clone + Send + Sync + 'static, K> OpenWrite<'_, T, K> {
 
     /// Invalidates after the result of the write. It does not wait for a backend on which a nested write has just `timed_out`.
     ///
-    /// Returns whether it has sent invalidations, and the store has acknowledged all of them.
+    /// Returns whether it has sent invalidations.
     async fn end(mut self, is_ok: bool, mut timed_out: Vec<ProcessState>) -> bool {
         let engine = &self.group.engine;
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
-        let mut is_acknowledged = false;
-        match self.changed.take() {
-            None => {}
+        // `None` if nothing was sent.
+        let is_in_time = match self.changed.take() {
+            None => None,
             Some(changed) if is_ok => {
                 (0..self.count).for_each(|_| invalidation("application"));
-                match engine.write_all(&changed, self.after_commit(), has_budget).await {
-                    Some(is_delivered) => is_acknowledged = is_delivered,
-                    None => timed_out.push(engine.process_state().clone()),
-                }
+                Some(engine.write_all(&changed, self.after_commit(), has_budget).await.is_some())
             }
             Some(changed) => {
                 let expiry = self.doubt(&changed, &Handle::current());
-                match if has_budget { expiry.await } else { Some(false) } {
-                    Some(true) => is_acknowledged = true,
-                    Some(false) => timed_out.push(engine.process_state().clone()),
-                    None => {}
-                }
+                if has_budget { expiry.await } else { Some(false) }
             }
+        };
+        if is_in_time == Some(false) {
+            timed_out.push(engine.process_state().clone());
         }
 
         let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
-        is_acknowledged
+        is_in_time.is_some()
     }
 
     fn doubt(&self, changed: &Changed, runtime: &Handle) -> impl Future<Output = Option<bool>> + use<T, K> {
@@ -126,6 +122,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// **When it starts**, it already sends the invalidation, without waiting for the reply. That covers a process that dies after a commit
     /// of up to 5 s. With [`stale_if_error`](Self::stale_if_error), the value only expires at this point, so it outlasts a failed write.
+    /// If the process later exits without [`drain`](crate::docs::deployment#graceful-shutdown), other replicas purge the whole cache once.
     ///
     /// **After `Ok`**, the value is deleted before this returns. New values are then cached only briefly for 5 s, or for
     /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
@@ -255,6 +252,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             runtime: Handle::try_current().ok(),
             _attached: self.engine.attach_write(),
         };
+        if open.changed.is_some() {
+            self.engine.note_write(None);
+        }
         // Otherwise each level of nesting would double the size of the future.
         let mut future = Box::pin(future);
 
@@ -284,7 +284,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             drop(first_invalidation);
 
             let state = self.engine.process_state();
-            if open.end(result.is_ok(), timed_out).await && !state.near_cache_lag.is_zero() {
+            if open.end(result.is_ok(), timed_out).await && !state.near_wait.remaining().is_zero() {
                 if result.is_ok() {
                     report_commit();
                 }

@@ -144,6 +144,11 @@ impl Config {
         self.invalidation.is_enabled && self.invalidation.everything.unwrap_or(by_default)
     }
 
+    /// Returns the tag that all responses of the family have, if there is one.
+    pub(super) fn tag_of_everything(&self) -> Option<Tag> {
+        self.family.rules()?.of_everything(&self.keys.layer)
+    }
+
     /// Gives the key of a read the tags with which the rules of its family purge its response.
     pub(super) fn tag_key(&self, head: &request::Parts, key: Key) -> Key {
         match self.family.rules() {

@@ -31,23 +31,26 @@ pub(super) struct Affected {
 impl Affected {
     /// Invalidates as the outcome requires, and waits for the near caches. The invalidation continues after the first poll.
     pub(super) async fn settle(&self, outcome: WriteOutcome) {
-        let is_acknowledged = self.invalidate(outcome).await;
-        self.wait_for_near_caches(is_acknowledged).await;
+        let has_changes = self.invalidate(outcome).await;
+        self.wait_for_near_caches(has_changes).await;
     }
 
-    /// Returns whether there was something to invalidate, and the store has acknowledged it within its budget.
+    /// Returns whether there was something to invalidate. It waits for the store within its budget.
     pub(super) async fn invalidate(&self, outcome: WriteOutcome) -> bool {
         match outcome {
             WriteOutcome::Succeeded => self.remove().await,
-            WriteOutcome::Refused if !self.named.is_empty() => self.purge(Purge::Tags(self.named.clone())).await,
+            WriteOutcome::Refused if !self.named.is_empty() => {
+                self.purge(Purge::Tags(self.named.clone())).await;
+                true
+            }
             WriteOutcome::Refused | WriteOutcome::DryRun => false,
-            WriteOutcome::Unknown => self.doubt(&Runtime::current()).await == Some(true),
+            WriteOutcome::Unknown => self.doubt(&Runtime::current()).await.is_some(),
         }
     }
 
     /// Waits until no near cache can serve what was invalidated. Call it last, before the client learns of the outcome.
-    pub(super) async fn wait_for_near_caches(&self, is_acknowledged: bool) {
-        if is_acknowledged {
+    pub(super) async fn wait_for_near_caches(&self, has_changes: bool) {
+        if has_changes {
             self.context.engine.process_state().wait_for_near_caches().await;
         }
     }
@@ -67,25 +70,25 @@ impl Affected {
         };
         let tasks: Vec<_> = self.keys.iter().cloned().map(start).collect();
 
-        let mut is_acknowledged = match (self.has_unreadable_tags, self.tags.is_empty()) {
-            (true, _) => self.purge(Purge::All).await,
-            (false, false) => self.purge(Purge::Tags(self.tags.clone())).await,
-            (false, true) => !tasks.is_empty(),
-        };
+        let has_changes = self.has_unreadable_tags || !self.tags.is_empty() || !tasks.is_empty();
+        if self.has_unreadable_tags {
+            self.purge(Purge::All).await;
+        } else if !self.tags.is_empty() {
+            self.purge(Purge::Tags(self.tags.clone())).await;
+        }
         for task in tasks {
             // If the backend panics for one key, the others are still invalidated.
-            is_acknowledged &= task.await.unwrap_or(false);
+            let _ = task.await;
         }
-        is_acknowledged
+        has_changes
     }
 
-    async fn purge(&self, purge: Purge) -> bool {
+    async fn purge(&self, purge: Purge) {
         let kind = if purge == Purge::All { WriteKind::Removed } else { self.kind };
         let status = self.context.engine.purge_within_budget(purge, kind).await;
         if status == PurgeStatus::Unsupported {
             self.context.diagnostics().on_unpurged();
         }
-        status == PurgeStatus::Acknowledged
     }
 
     fn doubt(&self, runtime: &Runtime) -> impl Future<Output = Option<bool>> + use<> {
@@ -94,8 +97,7 @@ impl Affected {
         invalidation("unknown_outcome");
 
         let mut doubted: Vec<_> = self.tags.iter().copied().map(Doubted::Tag).collect();
-        let everything = config.family.rules().and_then(|rules| rules.of_everything(&config.keys.layer));
-        if everything.is_some_and(|tag| self.tags.contains(&tag)) && engine.has_windows() && !is_soft {
+        if config.tag_of_everything().is_some_and(|tag| self.tags.contains(&tag)) && engine.has_windows() && !is_soft {
             // Clients can invent URIs, and the tag covers them all. Only a replica that does not tag its responses needs the keys.
             let _entered = runtime.enter();
             for (key, settle) in &self.keys {

@@ -25,7 +25,7 @@ async fn conclude(affected: &Affected, end: End) {
 
     // A stream that fails after some messages may have applied a part of its writes.
     let is_partial = has_replied && outcome != WriteOutcome::Succeeded;
-    let mut is_acknowledged = is_partial && affected.invalidate(WriteOutcome::Succeeded).await;
-    is_acknowledged |= affected.invalidate(outcome).await;
-    affected.wait_for_near_caches(is_acknowledged).await;
+    let mut has_changes = is_partial && affected.invalidate(WriteOutcome::Succeeded).await;
+    has_changes |= affected.invalidate(outcome).await;
+    affected.wait_for_near_caches(has_changes).await;
 }

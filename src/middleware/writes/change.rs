@@ -113,6 +113,10 @@ pub(crate) async fn change(
         _attached: context.engine.attach_write(),
     };
 
+    if !is_foreign_call && context.config.invalidation.is_enabled {
+        context.engine.note_write(context.config.tag_of_everything());
+    }
+
     let started = Instant::now();
     let call = request.send_noting(Arc::clone(&write.is_sent));
     let may_be_stored = is_on && target.may_be_stored();
@@ -207,14 +211,14 @@ async fn after_request(
         body = ahead.invalidating_unless_complete(&unsettled.take());
     }
 
-    let is_acknowledged = affected.invalidate(outcome).await;
+    let has_changes = affected.invalidate(outcome).await;
     let response = Response::from_parts(head, body);
     let response = match posted {
         Some((get, (time, counted))) => Box::pin(store_posted(context, get, response, time, counted)).await,
         None => response.map(ReplyBody::untouched),
     };
     // Only now. Otherwise A invalidates and waits, B commits and invalidates, and A then stores its older response.
-    affected.wait_for_near_caches(is_acknowledged).await;
+    affected.wait_for_near_caches(has_changes).await;
     response
 }
 

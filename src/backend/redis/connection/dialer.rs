@@ -101,11 +101,6 @@ impl Dialer {
         Self { simulated, ..self }
     }
 
-    #[cfg(feature = "__simulation")]
-    pub(crate) fn is_simulated(&self) -> bool {
-        self.simulated.is_some()
-    }
-
     /// Returns the way to a host in the address of the handle.
     pub(crate) fn to_seed(&self, host: &Host) -> Self {
         let info = self.info.clone().set_addr(host.like(self.info.addr()));

@@ -130,11 +130,6 @@ impl Endpoint {
         scheme(self.dialer.address())
     }
 
-    #[cfg(feature = "__simulation")]
-    pub(crate) fn is_simulated(&self) -> bool {
-        self.dialer.is_simulated()
-    }
-
     /// Returns the monitor of a connection to this server.
     pub(crate) fn monitor(&self, purpose: &'static str) -> ConnectionMonitor {
         self.events.monitor.connection(&self.address, purpose)

@@ -3,7 +3,13 @@
 //! There are two signs: `NOSCRIPT` for a script that the server has run before, and another id in the reply to the
 //! [probe](super::probes::WriteProbe). The first sign discards all that is known, so that one change is reported once.
 
-use std::sync::Mutex;
+use std::{
+    collections::HashMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -14,6 +20,9 @@ use crate::sync::lock;
 #[derive(Debug, Default)]
 pub(crate) struct ServerIdentity {
     known: Mutex<Known>,
+    /// How often the source of a script was sent, and that count when each script was sent last.
+    sources_sent: AtomicU64,
+    last_sent: Mutex<HashMap<&'static str, u64>>,
     /// Notified when another server answers.
     pub(crate) changed: Notify,
     /// Notified when the id is no longer known. Until the next probe, a further change would go unnoticed.
@@ -48,6 +57,22 @@ impl ServerIdentity {
         if known.generation == sent && !known.scripts.contains(&script) {
             known.scripts.push(script);
         }
+    }
+
+    /// Returns the argument for [`claims_source`](Self::claims_source). Call it before the script is sent.
+    pub(crate) fn sources_sent(&self) -> u64 {
+        self.sources_sent.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the caller must send the source of a script, because no other has done so `since` it sent the hash.
+    pub(crate) fn claims_source(&self, script: &'static str, since: u64) -> bool {
+        let mut last_sent = lock(&self.last_sent);
+        let last = last_sent.entry(script).or_default();
+        let is_first = *last <= since;
+        if is_first {
+            *last = self.sources_sent.fetch_add(1, Ordering::Relaxed) + 1;
+        }
+        is_first
     }
 
     /// Notes that the server lacks a script which it has run before.

@@ -176,12 +176,20 @@ impl Connection {
         after: Option<&Cmd>,
     ) -> Result<(Value, Value), Failure> {
         let (generation, is_expected) = self.identity.expects(call.hash());
+        let sources = self.identity.sources_sent();
         let (mut reply, mut after_reply) = self.script(before, call.by_hash(), after).await?;
+
+        // The command before the script has taken effect, and is not repeated.
         if is_unknown_script(&reply) {
             if is_expected {
                 self.identity.has_lost_script(generation);
             }
-            // The command before the script has taken effect, and is not repeated.
+            // Commands keep their order, so this one follows the source that another caller has sent meanwhile.
+            if !self.identity.claims_source(call.hash(), sources) {
+                (reply, after_reply) = self.script(None, call.by_hash(), after).await?;
+            }
+        }
+        if is_unknown_script(&reply) {
             (reply, after_reply) = self.script(None, call.by_source(), after).await?;
         }
 

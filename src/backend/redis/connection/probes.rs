@@ -3,13 +3,12 @@
 use std::{
     mem,
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use bytes::Bytes;
 use redis::Cmd;
 use tokio::{
     sync::{Notify, watch},
@@ -21,8 +20,8 @@ use crate::{
     backend::redis::{
         data::{names::Names, purge_copy::PurgeCopy},
         error::{Failure, Redirect},
+        roster::Roster,
         script,
-        topology::slot::SLOTS,
     },
     sync::lock,
 };
@@ -39,7 +38,8 @@ const RECOVERY: u32 = 4;
 /// A server that answers reads and refuses writes must not serve hits, because no invalidation can reach it.
 ///
 /// A replica whose requests are all hits would never notice. So it sends a write without an effect every second, which is also the
-/// heartbeat of the connection. The reply shows [which server](super::identity) has answered.
+/// heartbeat of the connection. The reply shows [which server](super::identity) has answered. On the server with the list of
+/// purges, the probe also renews this process in the [`Roster`].
 #[derive(Debug)]
 pub(crate) struct WriteProbe {
     /// The name of a key that does not exist. `None` for a node of a cluster without slots.
@@ -48,13 +48,14 @@ pub(crate) struct WriteProbe {
     has_info: AtomicBool,
     /// The probe for a server where they cannot, by hash and by source. The nodes of a cluster have none.
     mark: Option<[Cmd; 2]>,
+    roster: Arc<Roster>,
 }
 
 impl WriteProbe {
     /// `names` is `None` for a node of a cluster.
-    pub(crate) fn new(names: Option<&Names>) -> Self {
-        let key = Mutex::new(names.map(|names| names.probe(0..=SLOTS)));
-        Self { key, has_info: AtomicBool::new(true), mark: names.map(mark_commands) }
+    pub(crate) fn new(names: Option<&Names>, roster: Arc<Roster>) -> Self {
+        let key = Mutex::new(names.map(|_| roster.probe_key()));
+        Self { key, has_info: AtomicBool::new(true), mark: names.map(mark_commands), roster }
     }
 
     /// Sets a key in one of the slots that the server has now.
@@ -80,7 +81,14 @@ impl WriteProbe {
             }
             result
         };
-        repeat_probe(send, set_refusal, &connection.identity.forgotten).await;
+        let due = &connection.identity.forgotten;
+        let hurry = async {
+            let mut registration = self.roster.registration.subscribe();
+            while registration.changed().await.is_ok() {
+                due.notify_one();
+            }
+        };
+        tokio::join!(biased; hurry, repeat_probe(send, set_refusal, due));
     }
 
     async fn send(&self, connection: &Connection) -> Result<(), Failure> {
@@ -88,14 +96,18 @@ impl WriteProbe {
         let generation = connection.identity.generation();
 
         let has_info = self.has_info.load(Ordering::Relaxed);
-        let mut id = Bytes::new();
-        if has_info || self.mark.is_none() {
-            let reply =
-                connection.uncounted(redis::cmd("EVAL").arg(&*script::PROBE).arg(1).arg(key).arg(has_info)).await?;
-            id = body(reply).unwrap_or_default();
-            // Redis 6 would add each further attempt to its ACL log.
-            self.has_info.store(!id.is_empty(), Ordering::Relaxed);
-        }
+        let roll_call = (key == self.roster.probe_key()).then(|| self.roster.roll_call(has_info));
+        let reply = match roll_call {
+            Some(roll_call) => {
+                let reply = connection.uncounted(&roll_call.command).await?;
+                roll_call.finish(reply)?
+            }
+            None => connection.uncounted(redis::cmd("EVAL").arg(&*script::PROBE).arg(1).arg(key).arg(has_info)).await?,
+        };
+        let mut id = body(reply).unwrap_or_default();
+        // Redis 6 would add each further attempt to its ACL log.
+        self.has_info.store(!id.is_empty(), Ordering::Relaxed);
+
         if let Some([by_hash, by_source]) = self.mark.as_ref().filter(|_| id.is_empty()) {
             let reply = match connection.uncounted(by_hash).await {
                 Err(failure) if failure.is_unknown_script() => connection.uncounted(by_source).await,

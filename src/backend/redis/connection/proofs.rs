@@ -15,7 +15,7 @@ use crate::{
         ErrorKind,
         near_cache::{NearCache, Suspension},
         redis::{
-            data::message::proof,
+            data::{lags::record_lag, message::proof},
             error::{Failure, Redirect},
             local::Local,
             script,
@@ -23,7 +23,8 @@ use crate::{
     },
     protocol::{
         lease::Inbox,
-        near::{BOUND, ProofKind},
+        near::{BOUND, ProofKind, is_lag_held},
+        time,
     },
 };
 
@@ -67,7 +68,8 @@ impl Prover {
                 let connected = inbox.borrow().connection().copied();
                 if let (Some(inbox), Ok(())) = (connected, commands.health.check_reads()) {
                     // Without this proof, hits ask Redis, and report its failure.
-                    let _ = publish(&commands, &names.inbox(inbox), ProofKind::Requested, &near).await;
+                    let _ =
+                        publish(&commands, &names.inbox(inbox), ProofKind::Requested, near.local(Instant::now())).await;
                 }
             }
         }
@@ -127,10 +129,14 @@ impl Prover {
     async fn send(&self, inbox: Inbox) -> Result<(), Failure> {
         let Self { near, local, commands, writes, .. } = self;
         let name = local.names.inbox(inbox);
+        let started = near.local(Instant::now());
         // On a cluster, messages come from all servers, and the list of purges is on one of them.
         if let Some(head) = &local.purges.head {
-            // Changes nothing, but fails if another server has become the primary.
-            commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?;
+            // Either write fails if another server has become the primary.
+            match near.lag() {
+                Some(lag) => commands.uncounted(&record_lag(&local.names, lag)).await?,
+                None => commands.uncounted(redis::cmd("PEXPIRE").arg(&name).arg(1)).await?,
+            };
             // Hits in the near cache do not notice that Redis has lost its data.
             let gaps = local.purges.gaps();
             local.purges.compare(body(commands.uncounted(redis::cmd("GET").arg(head)).await?), gaps);
@@ -141,12 +147,21 @@ impl Prover {
                 _ => {}
             }
         }
-        publish(commands, &name, ProofKind::Periodic, near).await
+        let now = near.local(Instant::now());
+        if near.lag().is_some() && !is_lag_held(started, now) {
+            return Ok(());
+        }
+        publish(commands, &name, ProofKind::Periodic, now).await
     }
 }
 
-async fn publish(commands: &Connection, inbox: &str, kind: ProofKind, near: &NearCache) -> Result<(), Failure> {
-    commands.uncounted(redis::cmd("PUBLISH").arg(inbox).arg(proof(kind, near.local(Instant::now())))).await.map(drop)
+async fn publish(
+    commands: &Connection,
+    inbox: &str,
+    kind: ProofKind,
+    now: time::Instant<time::Local>,
+) -> Result<(), Failure> {
+    commands.uncounted(redis::cmd("PUBLISH").arg(inbox).arg(proof(kind, now))).await.map(drop)
 }
 
 /// Returns whether the slot of a probe's key is in migration. Only a primary that serves its slots says so, and one slot that stays open

@@ -3,6 +3,7 @@
 pub(super) mod compression;
 #[expect(clippy::disallowed_methods, reason = "compares the age of records")]
 pub(super) mod known_records;
+pub(super) mod lags;
 pub(super) mod message;
 pub(super) mod names;
 pub(super) mod purge_copy;

@@ -31,6 +31,8 @@ pub(crate) struct Names {
     channel: String,
     purges: [String; 2],
     index: String,
+    writers: String,
+    lags: String,
     /// Channels belong to the whole server, so messages to all replicas contain this.
     database: i64,
     is_cluster: bool,
@@ -56,8 +58,8 @@ impl Names {
             let channel = format!("{base}inbox:");
             // In one cluster slot, which is another one for each application.
             let purges = ["p", "q"].map(|kind| format!("{base}{{{application}}}:{kind}"));
-            let index = format!("{base}{{{application}}}:x");
-            return Ok(Self { base, channel, purges, index, database, is_cluster });
+            let [index, writers, lags] = ["x", "w", "l"].map(|kind| format!("{base}{{{application}}}:{kind}"));
+            return Ok(Self { base, channel, purges, index, writers, lags, database, is_cluster });
         };
 
         let message = format!("the application name {application:?} {problem}; choose a name like \"shop\"");
@@ -131,6 +133,16 @@ impl Names {
     /// Returns the name of the application's index of lasting keys.
     pub(crate) fn index(&self) -> &str {
         &self.index
+    }
+
+    /// Returns the name of the list of the processes that write.
+    pub(crate) fn writers(&self) -> &str {
+        &self.writers
+    }
+
+    /// Returns the name of the lags that near caches have recorded.
+    pub(crate) fn lags(&self) -> &str {
+        &self.lags
     }
 
     /// Returns the name of the index for a key whose scripts cannot reach the common one.

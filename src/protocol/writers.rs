@@ -1,0 +1,71 @@
+//! Notices a process that has written to the database, and disappears before its invalidations have reached the store.
+//!
+//! Such a process keeps an entry in the store for each tag whose purge would cover its writes, and renews them with each probe. Time counts
+//! on a clock that only probes advance, so it stands still while nobody reaches the store. `probe_fleet.lua` is the store's side.
+
+use core::time::Duration;
+
+use super::purges::Tag;
+
+/// An entry that is not renewed for this long is purged.
+pub const SILENCE: Duration = Duration::from_secs(15);
+
+/// The shortest time between two such purges, which bounds the cost of a crash loop.
+pub const MIN_PAUSE: Duration = Duration::from_secs(60);
+
+/// The most that one probe advances the clock. After a longer gap, the store was probably out of reach.
+pub const MAX_STEP: Duration = Duration::from_secs(2);
+
+/// The entries that one process should have in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Registration {
+    tags: Vec<Tag>,
+    /// The entries are to be removed.
+    has_left: bool,
+    /// Counts the changes, so that the reply to an earlier probe confirms no later one.
+    version: u64,
+}
+
+impl Registration {
+    /// Notes the start of a write that a purge of `tag` covers. Returns whether the store lacks its entry.
+    pub fn note_write(&mut self, tag: Tag) -> bool {
+        let is_new = !self.tags.contains(&tag) && !self.tags.contains(&Tag::EVERYTHING);
+        if is_new {
+            self.tags.push(tag);
+        }
+
+        let has_changed = is_new || self.has_left;
+        self.has_left = false;
+        self.version += u64::from(has_changed);
+        has_changed
+    }
+
+    /// Notes that no invalidation is owed. Returns whether the store may have entries.
+    pub fn leave(&mut self) -> bool {
+        self.has_left = true;
+        self.version += 1;
+        !self.tags.is_empty()
+    }
+
+    /// Notes that the store has applied a probe with this version.
+    pub fn confirm(&mut self, version: u64) {
+        if self.has_left && version == self.version {
+            self.tags.clear();
+        }
+    }
+
+    /// Returns the tags whose entries a probe renews, or removes if the process [has left](Self::has_left).
+    pub fn tags(&self) -> &[Tag] {
+        &self.tags
+    }
+
+    /// Returns whether the process has drained since its last write.
+    pub fn has_left(&self) -> bool {
+        self.has_left
+    }
+
+    /// Returns the number of changes so far.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+}
