@@ -47,11 +47,16 @@
 //! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge everything. Put
 //! it behind your own authentication, as in the example above.
 //!
-//! To purge everything, confirm with the application name. Locks and the results of strict jobs are kept. A purge that
-//! cannot reach Redis is retried in the background. Cross-site requests cannot purge.
+//! The purge of a path reaches every host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. A layer
+//! that does not track the path purges the exact URI for the hosts that this replica knows, and the page names them. A path has at
+//! most 8 kB. To purge everything, confirm with the application name. Locks and the results of strict jobs are kept. A purge that
+//! cannot reach Redis is shown as pending, and is retried in the background. Cross-site requests cannot purge.
+//!
+//! A replica that has not answered for 3 s is shown as missing for five minutes, and its counts stay in the totals meanwhile.
 //!
 //! The page is a tower service on a single path, so it also works in tonic or hyper. Each replica with the `admin`
-//! feature appears under its host name or `HOSTNAME`, and remembers up to 2048 paths per layer, without query strings.
+//! feature appears under its host name or `HOSTNAME`, with its process id if that name is shared. It
+//! remembers up to 2048 paths per layer, without query strings.
 //! Only while the page is open, replicas send reports of a few kilobytes through Redis, at most twice a second.
 
 mod overview;

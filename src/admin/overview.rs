@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::monitor::{
-    Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Verified,
+    Cause, Counts, Demand, Flight, Limit, Prediction, Received, Report, STEP, SlowExecution, Subject, Verified,
 };
 
 /// The duration of the history.
@@ -22,21 +22,27 @@ const MAX_ROWS: usize = 50;
 /// The digits of a key that the page shows.
 const KEY_DIGITS: usize = 12;
 
-/// Returns the data of the page: the report of this replica, and those of the others with their ages.
-pub(super) fn overview(application: &str, own: Report, others: Vec<(Duration, Report)>) -> Value {
+/// Returns the data of the page: the report of this replica, and those of the others.
+///
+/// The counts of a missing replica stay in the totals, but nothing runs or waits there.
+pub(super) fn overview(application: &str, own: Report, mut all: Vec<Received>) -> Value {
     let (now_ms, own_id) = (own.at_ms, own.id.clone());
-    let others = others.into_iter().filter(|(_, report)| report.id != own_id);
-    let mut reports: Vec<_> = [(Duration::ZERO, own)].into_iter().chain(others).collect();
-    reports[1..]
-        .sort_by(|(_, one), (_, other)| (&one.name, one.pid, &one.id).cmp(&(&other.name, other.pid, &other.id)));
-    for (age, report) in &mut reports {
+    all.retain(|other| other.report.id != own_id);
+    all.sort_by_cached_key(|Received { report, .. }| (report.name.clone(), report.pid, report.id.clone()));
+    all.insert(0, Received { report: own, age: Duration::ZERO, is_missing: false });
+    for Received { report, age, is_missing } in &mut all {
         synchronize(report, *age, now_ms);
+        if *is_missing {
+            (report.flights, report.waiting, report.limits) = Default::default();
+        }
     }
-    let reports: Vec<_> = reports.into_iter().map(|(_, report)| report).collect();
+
+    let replicas = replicas(&all);
+    let reports: Vec<_> = all.into_iter().map(|received| received.report).collect();
     json!({
         "at_ms": now_ms,
         "application": application,
-        "replicas": reports.iter().map(|report| replica(report, report.id == own_id)).collect::<Vec<_>>(),
+        "replicas": replicas,
         "layers": layers(&reports),
         "limits": limits(&reports),
         "history": { "step_s": STEP.as_secs(), "points": history(&reports, now_ms) },
@@ -69,11 +75,27 @@ fn synchronize(report: &mut Report, age: Duration, now_ms: u64) {
     }
 }
 
-fn replica(report: &Report, is_here: bool) -> Value {
-    json!({
-        "name": report.name, "pid": report.pid, "id": report.id, "here": is_here, "uptime_s": report.uptime_s,
-        "connections": report.connections, "breakers": report.breakers,
-    })
+/// The first one is this replica. Those that share a name also have their process id, or else the start of their id.
+fn replicas(all: &[Received]) -> Vec<Value> {
+    let mut counts = HashMap::<_, usize>::new();
+    for Received { report, .. } in all {
+        for pid in [None, Some(report.pid)] {
+            *counts.entry((&report.name, pid)).or_default() += 1;
+        }
+    }
+
+    let replica = |(index, Received { report, age, is_missing }): (usize, &Received)| {
+        let name = match [None, Some(report.pid)].map(|pid| counts[&(&report.name, pid)]) {
+            [1, _] => report.name.clone(),
+            [_, 1] => format!("{}/{}", report.name, report.pid),
+            _ => format!("{}/{:.6}", report.name, report.id),
+        };
+        json!({
+            "name": name, "pid": report.pid, "id": report.id, "here": index == 0, "uptime_s": report.uptime_s,
+            "connections": report.connections, "breakers": report.breakers, "missing_s": is_missing.then_some(age.as_secs()),
+        })
+    };
+    all.iter().enumerate().map(replica).collect()
 }
 
 fn layers(reports: &[Report]) -> Vec<Value> {

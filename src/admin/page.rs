@@ -27,7 +27,7 @@ use super::{
     query::{page_address, parameter},
 };
 use crate::{
-    backend::{AnyBackend, Backend, ProcessState, Purge, WriteKind},
+    backend::{AnyBackend, Backend, BackendError, ErrorKind, ProcessState, Purge, WriteKind},
     engine::{is_retried, purge},
     middleware::host_of,
 };
@@ -89,6 +89,9 @@ impl LivePage {
         }
         let query = uri.query().unwrap_or_default();
         if let Some(tag) = parameter(query, "tag") {
+            if tag.trim().is_empty() {
+                return refuse(StatusCode::BAD_REQUEST, "the tag is blank");
+            }
             return self.purge_values(self.backend.process_state().tag_case.purge([tag])).await;
         }
         if let Some(name) = parameter(query, "everything") {
@@ -102,9 +105,13 @@ impl LivePage {
             Ok(page) => page,
             Err(reason) => return refuse(StatusCode::BAD_REQUEST, reason),
         };
-        match page.purge(self.backend.process_state()).await {
-            Ok(purged) => answer(StatusCode::OK, &json!({ "purged": purged })),
-            Err(error) => refuse(StatusCode::BAD_GATEWAY, &error),
+        // In a task, so that it does not end with the operator's request.
+        let state = self.backend.process_state().clone();
+        let purged = self.backend.process_state().unfinished.spawn(async move { page.purge(&state).await }).await;
+        match purged.unwrap_or_else(|_| Err(BackendError::panicked())) {
+            Ok(purged) => answer(StatusCode::OK, &json!(purged)),
+            Err(error) if error.kind() == ErrorKind::Config => refuse(StatusCode::BAD_GATEWAY, &error.to_string()),
+            Err(error) => pending(&error),
         }
     }
 
@@ -115,10 +122,7 @@ impl LivePage {
                 self.backend.process_state().wait_for_near_caches().await;
                 answer(StatusCode::OK, &json!({}))
             }
-            Err(error) if is_retried(&self.backend, &error) => {
-                let reason = format!("{error}. This replica retries the purge until it succeeds");
-                refuse(StatusCode::BAD_GATEWAY, &reason)
-            }
+            Err(error) if is_retried(&self.backend, &error) => pending(&error),
             Err(error) => refuse(StatusCode::BAD_GATEWAY, &error.to_string()),
         }
     }
@@ -200,6 +204,11 @@ fn is_from_page(uri: &Uri, headers: &HeaderMap) -> bool {
 
 fn answer(status: StatusCode, json: &Value) -> Response<PageBody> {
     respond(status, "application/json", json.to_string().into())
+}
+
+/// Answers a purge that has not reached the store, and is retried.
+fn pending(error: &BackendError) -> Response<PageBody> {
+    answer(StatusCode::ACCEPTED, &json!({ "pending": error.to_string() }))
 }
 
 fn refuse(status: StatusCode, reason: &str) -> Response<PageBody> {

@@ -12,6 +12,9 @@ use crate::middleware::{PageAddress, decoded, host_of};
 const ENCODED_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
 const ENCODED_IN_PATH: &AsciiSet = &ENCODED_IN_QUERY.add(b'`').add(b'{').add(b'}').add(b'^');
 
+/// The longest path with its query. Each layer derives several keys from it for each host.
+const MAX_PATH: usize = 8192;
+
 /// Returns the value of a parameter, which is empty if it has none.
 pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
     let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -24,9 +27,15 @@ pub(super) fn page_address(action: &str, uri: &Uri, headers: &HeaderMap) -> Resu
     let query = uri.query().unwrap_or_default();
     let path =
         parameter(query, action).filter(|path| path.starts_with('/')).ok_or("the path must begin with a slash")?;
+    if path.len() > MAX_PATH {
+        return Err("the path has more than 8 kB");
+    }
     let path = PathAndQuery::try_from(encoded(&path)).map_err(|_| "the path is not valid")?;
     let host = parameter(query, "host").filter(|host| !host.is_empty());
     let host = host.map(Authority::try_from).transpose().map_err(|_| "the host is not valid")?;
+    if host.as_ref().is_some_and(|host| host.as_str().contains('@')) {
+        return Err("the host is not valid");
+    }
     let own_host = host_of(uri, headers).unwrap_or(Authority::from_static("localhost"));
     Ok(PageAddress { host, own_host, path, headers: headers.clone() })
 }

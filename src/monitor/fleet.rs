@@ -21,8 +21,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The time in which replicas answer. Those that are later appear in the next response.
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
-/// The time for which the last report of a replica is shown.
-const KEPT: Duration = Duration::from_secs(5);
+/// A replica is missing if it has answered no question for this long. A page is closed if it has not asked for this long.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// The time for which the last report of a missing replica is shown, which is that of the page's history.
+const KEPT: Duration = Duration::from_secs(300);
 
 /// The maximum number of replicas.
 const MAX_REPLICAS: usize = 500;
@@ -46,11 +49,19 @@ struct State {
     reports: HashMap<String, (Instant, Report)>,
 }
 
+/// The last report of a replica.
+#[derive(Debug)]
+pub(crate) struct Received {
+    pub(crate) report: Report,
+    pub(crate) age: Duration,
+    pub(crate) is_missing: bool,
+}
+
 impl Fleet {
-    /// Returns the reports of the other replicas with their ages. `ask` sends them a question, unless the last one is recent.
+    /// Returns the reports of the other replicas. `ask` sends them a question, unless the last one is recent.
     ///
     /// Cancel safe.
-    pub(crate) async fn reports(&self, ask: impl Future<Output = ()>) -> Vec<(Duration, Report)> {
+    pub(crate) async fn reports(&self, ask: impl Future<Output = ()>) -> Vec<Received> {
         let _turn = self.turn.lock().await;
         let now = Instant::now();
         let asked = lock(&self.state).asked.replace(now);
@@ -60,21 +71,26 @@ impl Fleet {
         } else {
             let answers = async {
                 ask.await;
-                self.answered(now, age < KEPT).await;
+                self.answered(now, age < SILENCE).await;
             };
             let _ = timeout(MAX_WAIT, answers).await;
         }
         let now = Instant::now();
         let mut state = lock(&self.state);
         state.reports.retain(|_, (received, _)| now - *received < KEPT);
-        state.reports.values().map(|(received, report)| (now - *received, report.clone())).collect()
+        let with_age = |(received, report): &(Instant, Report)| {
+            let age = now - *received;
+            Received { report: report.clone(), age, is_missing: age >= SILENCE }
+        };
+        state.reports.values().map(with_age).collect()
     }
 
-    /// Waits until all known replicas have answered the question of this time. They are known if the question before was recent.
+    /// Waits until all replicas that are not missing have answered the question of this time. They are known if the question before was recent.
     async fn answered(&self, asked: Instant, are_known: bool) {
         loop {
             let received = self.received.notified();
-            if are_known && lock(&self.state).reports.values().all(|(received, _)| *received >= asked) {
+            let is_awaited = |(received, _): &(Instant, Report)| *received < asked && asked - *received < SILENCE;
+            if are_known && !lock(&self.state).reports.values().any(is_awaited) {
                 return;
             }
             received.await;
@@ -102,7 +118,7 @@ impl Fleet {
     /// Keeps the report of another replica in this database, if a page is open. Ignores anything else.
     pub(crate) fn receive(&self, report: &[u8], database: i64) {
         let now = Instant::now();
-        let is_expected = |state: &State| state.asked.is_some_and(|asked| now - asked < KEPT);
+        let is_expected = |state: &State| state.asked.is_some_and(|asked| now - asked < SILENCE);
         if !is_expected(&lock(&self.state)) {
             return;
         }
@@ -110,6 +126,9 @@ impl Fleet {
             return;
         };
         let mut state = lock(&self.state);
+        if state.reports.len() >= MAX_REPLICAS {
+            state.reports.retain(|_, (received, _)| now - *received < SILENCE);
+        }
         if state.reports.len() < MAX_REPLICAS || state.reports.contains_key(&report.id) {
             state.reports.insert(report.id.clone(), (now, report));
             drop(state);
@@ -128,13 +147,15 @@ mod tests {
         Report { id: id.into(), ..Report::default() }.encode()
     }
 
-    fn ids(reports: Vec<(Duration, Report)>) -> Vec<String> {
-        let mut ids: Vec<_> = reports.into_iter().map(|(_, report)| report.id).collect();
+    /// Returns the ids, with a question mark for a missing replica.
+    fn ids(reports: Vec<Received>) -> Vec<String> {
+        let id = |Received { report, is_missing, .. }| report.id + if is_missing { "?" } else { "" };
+        let mut ids: Vec<_> = reports.into_iter().map(id).collect();
         ids.sort();
         ids
     }
 
-    /// Fails if each page asks, if a page waits longer than it must, or if a lost replica stays.
+    /// Fails if each page asks, if a page waits longer than it must, or if a lost replica leaves silently or never.
     #[tokio::test(start_paused = true)]
     async fn pages_share_questions_and_wait_for_known_replicas() {
         let fleet = Arc::new(Fleet::default());
@@ -152,12 +173,14 @@ mod tests {
         fleet.reports(async { ["a", "b"].iter().for_each(|id| fleet.receive(&report(id), 0)) }).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
 
-        for _ in 0..3 {
+        for _ in 0..2 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert_eq!(ids(fleet.reports(async { fleet.receive(&report("a"), 0) }).await), ["a", "b"]);
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(ids(fleet.reports(async { fleet.receive(&report("a"), 0) }).await), ["a"]);
+        let start = Instant::now();
+        assert_eq!(ids(fleet.reports(async { fleet.receive(&report("a"), 0) }).await), ["a", "b?"]);
+        assert_eq!(start.elapsed(), Duration::ZERO);
         tokio::time::sleep(KEPT).await;
         fleet.receive(&report("c"), 0);
         assert!(fleet.reports(ready(())).await.is_empty(), "no page was open");

@@ -11,7 +11,7 @@ use axum::{
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt;
-use tower_singleflight::{Group, Identity, SingleflightLayer, admin::LivePage, backend::Memory};
+use tower_singleflight::{Group, Identity, Invalidation, SingleflightLayer, admin::LivePage, backend::Memory};
 
 use crate::http::support::{Calls, app, get, get_with, header, join_all, millis, request, secs, send, spawn, text};
 
@@ -176,6 +176,47 @@ async fn page_looks_up_and_purges_a_path() {
     assert_eq!(text(send(&one.app, get(uri)).await).await, "call 2");
     assert_eq!(one.ask("data").await["layers"][0]["requests"]["led"], json!(2));
     assert_eq!(other.purge("/b").await, json!({ "purged": [] }));
+}
+
+/// Fails if the page stays cached for a host that the replica has never seen, or for another query.
+#[tokio::test(start_paused = true)]
+async fn page_purges_a_path_for_every_host_and_query() {
+    let calls = Calls::default();
+    let [one, other] = fleet(&calls);
+    let read_all = async || {
+        for uri in ["http://a.test/a", "http://b.test/a", "http://a.test/a?page=2", "http://a.test/b"] {
+            send(&one.app, get(uri)).await;
+        }
+        calls.count()
+    };
+    assert_eq!(read_all().await, 4);
+    assert_eq!(other.purge("/a").await, json!({ "purged": ["shop"] }));
+    assert_eq!(read_all().await, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_names_the_hosts_of_a_layer_that_tracks_no_paths() {
+    let (calls, memory) = (Calls::default(), Memory::new());
+    let layer =
+        SingleflightLayer::new(memory.clone(), "shop").ttl(secs(10)).invalidation(Invalidation::new().own_uri());
+    let page = Router::new().nest_service("/status/page", LivePage::new(memory.clone()));
+    let replica = Replica { app: app(&layer, &calls, respond), page, memory };
+
+    send(&replica.app, get("http://b.test/a")).await;
+    assert_eq!(replica.purge("/a").await, json!({ "purged": ["shop"], "only_for": { "shop": ["a.test", "b.test"] } }));
+    assert_eq!(text(send(&replica.app, get("http://b.test/a")).await).await, "call 2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_refuses_blank_and_oversized_targets() {
+    let [replica, _] = fleet(&Calls::default());
+    let long = format!("purge={}", "/files".repeat(10_000));
+    for (query, cause) in [("purge=", "slash"), ("purge=%20", "slash"), ("purge&tag=%20", "blank"), (&long, "8 kB")] {
+        let headers = [("host", "a.test"), ("x-singleflight-page", "purge")];
+        let response = send(&replica.page, request("POST", &format!("/status/page?{query}"), &headers, "")).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(text(response).await.contains(cause), "{cause}");
+    }
 }
 
 /// Fails if a purge misses the response of a program that ignores other credentials.

@@ -68,13 +68,6 @@ impl Handle {
     where
         U: TryInto<Uri>,
     {
-        self.invalidate_in_store(uri).await?;
-        self.0.engine.process_state().wait_for_near_caches().await;
-        Ok(())
-    }
-
-    /// Like [`invalidate`](Self::invalidate), for a caller that waits for the near caches once after several URIs.
-    pub(super) async fn invalidate_in_store(&self, uri: impl TryInto<Uri>) -> Result<(), BackendError> {
         let refuse = |reason: &str| Err(BackendError::new(ErrorKind::Config, format!("`invalidate` {reason}")));
         if let ResponseSemantics::Grpc(_) = self.0.config.semantics {
             return refuse("needs a layer for HTTP: use `purge_tag` for gRPC replies");
@@ -114,7 +107,9 @@ impl Handle {
         for write in writes {
             result = result.and(write.await);
         }
-        result
+        result?;
+        self.0.engine.process_state().wait_for_near_caches().await;
+        Ok(())
     }
 
     /// Applies the layer's [rules](crate::Invalidation::route) as if a write with this method and path had succeeded, for writes that

@@ -13,10 +13,11 @@ use http::{
     uri::{Authority, PathAndQuery, Scheme},
 };
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use super::handle::Handle;
 use crate::{
-    backend::{BackendError, ProcessState, Use},
+    backend::{BackendError, ErrorKind, ProcessState, Use},
     engine::StoredValue,
     key::Key,
     middleware::{
@@ -52,6 +53,16 @@ pub(crate) struct Inspection {
     why: Option<String>,
 }
 
+/// What the purge of a page has reached.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Purged {
+    /// The layers in which the page was found.
+    purged: BTreeSet<String>,
+    /// The layers that do not track the path, with the hosts for which the page was invalidated.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    only_for: BTreeMap<String, BTreeSet<String>>,
+}
+
 #[derive(Debug, Serialize)]
 struct CachedResponse {
     status: u16,
@@ -76,14 +87,29 @@ fn living_layers(state: &ProcessState) -> Vec<Arc<Context>> {
     lock(&state.get::<LayersState>().layers).iter().filter_map(Weak::upgrade).collect()
 }
 
+impl Inspection {
+    fn has_failed(&self) -> bool {
+        self.state == "failed"
+    }
+
+    /// Returns whether the search in this layer is over.
+    fn is_final(&self) -> bool {
+        self.response.is_some() || self.has_failed()
+    }
+}
+
 impl PageAddress {
     /// Returns the state of the page in each layer. Layers with the same name share their responses, so the best state counts.
     pub(crate) async fn inspect(&self, state: &ProcessState) -> Vec<Inspection> {
         let mut found: Vec<Inspection> = Vec::new();
         for context in living_layers(state) {
+            // While the store hangs, each further layer would wait for it again.
+            if found.iter().any(Inspection::has_failed) {
+                break;
+            }
             let inspection = inspect_hosts(&context, self).await;
             match found.iter_mut().find(|other| other.layer == inspection.layer) {
-                Some(other) if other.response.is_none() && inspection.response.is_some() => *other = inspection,
+                Some(other) if other.response.is_none() && inspection.is_final() => *other = inspection,
                 Some(_) => {}
                 None => found.push(inspection),
             }
@@ -91,33 +117,41 @@ impl PageAddress {
         found
     }
 
-    /// Invalidates the page in all layers. Returns the names of those in which it was found.
+    /// Invalidates the path in all layers, for all hosts and queries. A layer that does not track it invalidates the page for the hosts that it knows.
     ///
-    /// If one layer fails, the others are still purged.
-    pub(crate) async fn purge(&self, state: &ProcessState) -> Result<BTreeSet<String>, String> {
-        let mut purged = BTreeSet::new();
-        let mut failure = None;
-        for context in living_layers(state) {
-            let found = inspect_hosts(&context, self).await;
+    /// If one layer fails, the others are still purged. An error that no retry mends comes first.
+    pub(crate) async fn purge(&self, state: &ProcessState) -> Result<Purged, BackendError> {
+        let found = self.inspect(state).await.into_iter().filter(|found| found.response.is_some());
+        let mut result = Purged { purged: found.map(|found| found.layer).collect(), ..Purged::default() };
+
+        // In tasks, because the functions of the application may panic.
+        let mut tasks = JoinSet::new();
+        let mut sent = Vec::new();
+        for context in living_layers(state).into_iter().filter(|context| !context.config.is_grpc()) {
+            if let Some(purge) = context.config.purge_of_path(self.path.path()) {
+                if !sent.contains(&purge) {
+                    sent.push(purge);
+                    let (handle, path) = (Handle::new(&context), self.path.clone());
+                    tasks.spawn(async move { handle.invalidate_path(path.path()).await });
+                }
+                continue;
+            }
             for (page, host) in self.places(&context) {
+                result.only_for.entry(context.config.keys.layer.to_string()).or_default().insert(host.to_string());
                 // The scheme matters only for a layer around a client.
                 for scheme in [Scheme::HTTPS, Scheme::HTTP] {
-                    let handle = Handle::new(&context);
-                    let uri = format!("{scheme}://{host}{}", page.path);
-                    // In a task, because the functions of the application may panic.
-                    match tokio::spawn(async move { handle.invalidate_in_store(uri).await }).await {
-                        Ok(Ok(())) => {}
-                        Ok(Err(error)) => failure = Some(error.to_string()),
-                        Err(_) => failure = Some(format!("the key of the layer {} panicked", found.layer)),
-                    }
+                    let (handle, uri) = (Handle::new(&context), format!("{scheme}://{host}{}", page.path));
+                    tasks.spawn(async move { handle.invalidate(uri).await });
                 }
             }
-            if found.response.is_some() {
-                purged.insert(found.layer);
-            }
         }
-        state.wait_for_near_caches().await;
-        failure.map_or(Ok(purged), Err)
+
+        let mut errors = Vec::new();
+        while let Some(ended) = tasks.join_next().await {
+            let panicked = |_| Err(BackendError::new(ErrorKind::Config, "the key of a layer panicked"));
+            errors.extend(ended.unwrap_or_else(panicked).err());
+        }
+        errors.into_iter().max_by_key(|error| error.kind() == ErrorKind::Config).map_or(Ok(result), Err)
     }
 
     /// Returns each spelling of the page with each of its hosts. Browsers encode an apostrophe in a query, and most other clients do not.
@@ -172,7 +206,7 @@ async fn inspect_hosts(context: &Context, page: &PageAddress) -> Inspection {
     let mut first = None;
     for (page, host) in page.places(context) {
         let inspection = inspect(context, &page, &host).await;
-        if inspection.response.is_some() {
+        if inspection.is_final() {
             return inspection;
         }
         first.get_or_insert(inspection);

@@ -1,6 +1,7 @@
 //! The live page in a real browser, and its messages through Redis.
 
 mod busy;
+mod operating;
 mod purges;
 
 use std::time::{Duration, Instant};

@@ -62,7 +62,7 @@ async fn page_purges_a_tag_and_everything_after_a_confirmation() {
     proxy.cut();
     browser.type_into("#application", APP).await;
     browser.click("#purge-everything button").await;
-    browser.wait_until(&format!("{result}.includes('retries the purge')")).await;
+    browser.wait_until(&format!("{result}.startsWith('Pending: ')")).await;
     assert_eq!(stored(&values).await, [false, true]);
     proxy.refuse(false);
     until([false, false], async || stored(&values).await).await;
