@@ -79,8 +79,7 @@ impl Ledger {
 
     /// Returns the last known removal of any of these tags. A result with them is certainly removed if its work began earlier, whereas
     /// only [`judge`](Self::judge) can permit its use.
-    #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` has no round trip to save"))]
-    pub(super) fn last_removal(&self, tags: impl Iterator<Item = Tag>) -> PurgeNumber {
+    pub(crate) fn last_removal(&self, tags: impl Iterator<Item = Tag>) -> PurgeNumber {
         self.purges.read(|list| tags.map(|tag| list.last_removal(tag)).max()).unwrap_or_default()
     }
 

@@ -70,6 +70,8 @@ pub(crate) struct Table<T> {
     pub(crate) outage_refreshes: Mutex<HashMap<Key, Option<CancellationToken>>>,
     /// Has one permit, for the hedge that runs.
     pub(super) hedges: Arc<Semaphore>,
+    /// Only in shadow mode: when a flight of each key last heard of an invalidation.
+    invalidated: Option<Recent<Digest, tokio::time::Instant>>,
 }
 
 impl<T> Default for Table<T> {
@@ -89,14 +91,27 @@ impl<T> Default for Table<T> {
             uncacheable: UncacheableKeys::default(),
             outage_refreshes: Mutex::default(),
             hedges: Arc::new(Semaphore::new(1)),
+            invalidated: None,
         }
     }
 }
 
 impl<T> Table<T> {
-    /// Returns a table whose callers and flights appear in no metric.
-    pub(crate) fn without_gauges() -> Self {
-        Self { waiters: Arc::default(), detached: Arc::default(), refreshing: Arc::default(), ..Self::default() }
+    /// Returns the table of shadow mode, whose callers and flights appear in no metric.
+    pub(crate) fn for_shadow() -> Self {
+        let (waiters, detached, refreshing) = Default::default();
+        Self { waiters, detached, refreshing, invalidated: Some(Recent::default()), ..Self::default() }
+    }
+
+    pub(super) fn note_invalidation(&self, key: &Key) {
+        if let Some(invalidated) = &self.invalidated {
+            invalidated.lock().insert(key.primary().digest(), tokio::time::Instant::now());
+        }
+    }
+
+    pub(super) fn was_invalidated_since(&self, key: &Key, since: tokio::time::Instant) -> bool {
+        let invalidated = self.invalidated.as_ref().and_then(Recent::lock_if_used);
+        invalidated.is_some_and(|invalidated| invalidated.get(&key.primary().digest()).is_some_and(|at| *at >= since))
     }
 
     /// Locks the shard of a key. The variants of a key are in the same shard.
@@ -313,7 +328,7 @@ mod tests {
 
     #[test]
     fn value_is_refreshed_once_after_its_second_request() {
-        let table = Table::<()>::without_gauges();
+        let table = Table::<()>::for_shadow();
         let due = |key, fence, requests| table.is_refresh_due(Digest([key; 16]), Fence(fence), requests);
         assert_eq!([due(1, 1, 1), due(2, 1, 1), due(1, 1, 1), due(1, 1, 1)], [false, false, true, false]);
         assert_eq!([due(1, 2, 1), due(1, 2, 9), due(1, 2, 1)], [false, true, false], "after it was replaced");

@@ -56,10 +56,16 @@ struct Route {
     warnings: Throttle,
 }
 
+/// The differences that writes can excuse after many agreements, and before the first.
+const MAX_CREDIT: i32 = 10_000;
+const MAX_DEBT: i32 = 100;
+
 #[derive(Default)]
 struct Findings {
     requests: u64,
     comparisons: u64,
+    /// The agreements, less the differences that were examined for a race, up to [`MAX_CREDIT`].
+    credit: i32,
     executions: BTreeMap<&'static str, (u64, Series)>,
     concurrent: u64,
     over_time: u64,
@@ -194,14 +200,27 @@ impl ShadowRoute {
     }
 
     /// Counts a result that was compared with the one that its request would have received.
-    pub(crate) fn comparison(&self, now: Instant) {
+    /// Counts a comparison without a difference.
+    pub(crate) fn agreement(&self, now: Instant) {
         self.0.comparisons.frequent_counter(now).increment(1);
-        self.findings().comparisons += 1;
+        let mut findings = self.findings();
+        findings.comparisons += 1;
+        findings.credit = MAX_CREDIT.min(findings.credit + 1);
+    }
+
+    /// Returns whether a write may excuse a difference. Frequent writes must not hide that most responses of a route differ.
+    pub(crate) fn may_be_race(&self) -> bool {
+        let mut findings = self.findings();
+        let has_credit = findings.credit > -MAX_DEBT;
+        findings.credit -= i32::from(has_credit);
+        has_credit
     }
 
     pub(crate) fn mismatch(&self, mismatch: &Mismatch<'_>) {
         self.mismatches(mismatch.is_concurrent).counter().increment(1);
+        self.0.comparisons.counter().increment(1);
         let mut findings = self.findings();
+        findings.comparisons += 1;
         count_names(&mut findings.result, &mismatch.result);
         count_names(&mut findings.request, &mismatch.request);
         let kind = if mismatch.is_concurrent { &mut findings.concurrent } else { &mut findings.over_time };

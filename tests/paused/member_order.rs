@@ -87,7 +87,7 @@ async fn group_ignores_only_the_order_of_members() {
         for document in documents {
             let group = Group::<Box<RawValue>>::new(server.connect().await, "prices").ttl(LONG).mode(Mode::Shadow);
             group.run(7, || async { RawValue::from_string(document) }).await.unwrap();
-            sleep(100 * MS).await;
+            sleep(200 * MS).await;
         }
         assert_eq!(has_warning(&log), is_finding, "case {case}");
     }

@@ -10,6 +10,7 @@ mod exchange;
 mod fleet;
 mod net;
 mod peers;
+mod shadow;
 mod streams;
 
 use std::{
@@ -130,4 +131,18 @@ fn every_request_counts_once() {
 #[test]
 fn every_request_counts_once_on_faulty_network() {
     run_all(&"counts, faults", 10, async |_, seed| counts::run(true, seed).await, |tally, _| tally.assert_not_empty());
+}
+
+#[test]
+fn shadow_mode_reports_no_mismatch_for_writes_that_race_with_reads() {
+    for (own_uri, has_network) in [(false, false), (true, false), (true, true)] {
+        let plan = shadow::Plan { own_uri, has_network, is_personal: false };
+        run_all(&plan, 10, shadow::run, shadow::Tally::assert_enough_comparisons);
+    }
+}
+
+#[test]
+fn frequent_writes_hide_no_personal_response_from_shadow_mode() {
+    let plan = shadow::Plan { own_uri: false, has_network: false, is_personal: true };
+    run_all(&plan, 3, shadow::run, shadow::Tally::assert_enough_comparisons);
 }

@@ -305,6 +305,9 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             }
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
+                if matches!(notice, Notice::Invalidated) {
+                    flight.table.note_invalidation(&flight.key);
+                }
                 if matches!(notice, Notice::Retry | Notice::Invalidated) && flight.state().suspects_queue(flight.now())
                 {
                     flight.handle(Input::LeaderWasQueued);

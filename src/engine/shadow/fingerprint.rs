@@ -45,9 +45,12 @@ pub(crate) struct Fingerprint {
     /// Encoded after the rest, where replicas that do not know it ignore it.
     #[serde(skip)]
     pub(crate) unchanged_refill: Option<Duration>,
-    /// For JSON, `digest` and `result` without the order of members. Encoded last, because a stored fingerprint may lack it.
+    /// For JSON, `digest` and `result` without the order of members. Encoded next, because a stored fingerprint may lack it.
     #[serde(skip)]
     pub(crate) unordered: Option<(u64, Hashes)>,
+    /// Its work has begun before an invalidation, and its flight after that, so the mode "on" would have read newer data. Encoded last.
+    #[serde(skip)]
+    pub(crate) is_doubtful: bool,
 }
 
 impl Fingerprint {
@@ -88,7 +91,7 @@ pub(super) struct FingerprintCodec;
 
 impl Codec<Arc<Fingerprint>> for FingerprintCodec {
     fn encode(&self, fingerprint: &Arc<Fingerprint>) -> Result<Bytes, CodecError> {
-        let fields = (&**fingerprint, fingerprint.unchanged_refill, &fingerprint.unordered);
+        let fields = (&**fingerprint, fingerprint.unchanged_refill, &fingerprint.unordered, fingerprint.is_doubtful);
         Ok([MAGIC, &postcard::to_vec(&fields)?].concat().into())
     }
 
@@ -96,8 +99,9 @@ impl Codec<Arc<Fingerprint>> for FingerprintCodec {
         let encoded = payload.strip_prefix(MAGIC).ok_or("the record is not a fingerprint of this version")?;
         let (fingerprint, rest) = postcard::take_from_bytes(encoded)?;
         let (unchanged_refill, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-        let unordered = postcard::from_bytes(rest).unwrap_or_default();
-        Ok(Arc::new(Fingerprint { unchanged_refill, unordered, ..fingerprint }))
+        let (unordered, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let is_doubtful = postcard::from_bytes(rest).unwrap_or_default();
+        Ok(Arc::new(Fingerprint { unchanged_refill, unordered, is_doubtful, ..fingerprint }))
     }
 }
 

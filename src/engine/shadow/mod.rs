@@ -8,6 +8,7 @@ mod fingerprint;
 mod journal;
 mod overlaps;
 mod prediction;
+mod races;
 mod sample;
 mod trial;
 mod unordered;

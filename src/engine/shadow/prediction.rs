@@ -18,6 +18,7 @@ use super::{
     fingerprint::{Fingerprint, FingerprintCodec},
     journal::Journal,
     overlaps::{Execution, Overlaps},
+    races::Races,
     trial::{End, Forecast, Observed, Reporter, Sharing, Trial},
 };
 use crate::{
@@ -60,6 +61,7 @@ pub(crate) struct Shadow {
     overlaps: Overlaps,
     /// The same without concurrent mismatches, which do not show when a result has changed.
     versions: Arc<Overlaps>,
+    races: Arc<Races>,
     journal: Journal,
     created: Instant,
     /// The seconds from `created` to the last observed request.
@@ -74,7 +76,7 @@ impl Shadow {
             .with_brief_work()
             .with_tags(|fingerprint: &Arc<Fingerprint>| fingerprint.tags.clone());
         // No real request waits or is refreshed, so the usual metrics and warnings must not say so.
-        engine.table = Arc::new(Table::without_gauges());
+        engine.table = Arc::new(Table::for_shadow());
         engine.monitor = Monitor::muted(name);
         // During an outage, the memory for copies belongs to the routes that are on.
         engine.has_copies = false;
@@ -84,6 +86,7 @@ impl Shadow {
         real.process_state().process.add_shadow(&monitor);
         Arc::new(Self {
             journal: Journal::new(real.backend.clone(), name),
+            races: Arc::new(Races::new(engine.clone())),
             engine,
             monitor,
             trials: Arc::default(),
@@ -97,6 +100,11 @@ impl Shadow {
     /// Returns whether a request was observed recently.
     pub(crate) fn is_in_use(&self) -> bool {
         self.created.elapsed() < Duration::from_secs(self.last_observed.load(Ordering::Relaxed)) + IN_USE
+    }
+
+    /// Notes how long a write has taken, because its commit can show that much earlier than its invalidation.
+    pub(crate) fn note_write_duration(&self, duration: Duration) {
+        self.races.note_write(duration);
     }
 
     /// Tells all replicas, in the background, that a write to this route has succeeded.
@@ -123,7 +131,7 @@ impl Shadow {
             self.monitor.skipped(MAX_TRIALS);
             return None;
         };
-        let (trial, reporter) = Trial::start(request, route, reservation);
+        let (trial, reporter) = Trial::start(request, route, self.engine.ledger.stamp(), reservation);
         self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
         let Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, .. } = *options;
@@ -148,7 +156,7 @@ impl Shadow {
         end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast()));
         match (prediction, end) {
             (Prediction::Received { key, shared, source }, Some(end)) => {
-                let Some((execution, window)) = self.compare(trial, end, &key, &shared, source) else { return };
+                let Some((execution, window)) = self.compare(trial, end, &key, &shared, source).await else { return };
                 let age = execution.started.duration_since(execution.stored);
                 let writes = if shared.unchanged_refill.is_some() && age <= MAX_LAG {
                     // The write that caused the refill needs no rule, so the window ends after it.
@@ -189,7 +197,11 @@ impl Shadow {
             let key = request.key();
             let answer = match self.engine.reader.local(&key) {
                 Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
-                None => Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key, &self.versions), call)).await.0,
+                None => {
+                    Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key, &self.versions, &self.races), call))
+                        .await
+                        .0
+                }
             };
             match answer {
                 Answer::Value(shared, source) => match source {
@@ -212,7 +224,7 @@ impl Shadow {
 
     /// Reports a mismatch. If it shows a new change over time, returns the execution, and how long before it that change
     /// may have happened.
-    fn compare<O: Observed>(
+    async fn compare<O: Observed>(
         &self,
         trial: &Trial<O>,
         end: &End<O::Output>,
@@ -230,23 +242,26 @@ impl Shadow {
             Execution { key: xxh3_64(key.canonical()), digest, started: trial.started, ended: end.at, stored };
         let has_joined = matches!(source, Source::JoinedHere | Source::JoinedElsewhere);
         let is_concurrent = self.overlaps.differs_from_concurrent(execution) || has_joined;
-        trial.route.comparison(trial.started);
         // A stored fingerprint may have only the digest of the exact bytes.
         let own = (digest != shared_digest).then(|| trial.request.fingerprint(&end.output));
         let Some(own) = own.filter(|own| own.digest != shared.digest) else {
+            trial.route.agreement(trial.started);
             self.versions.replace(execution);
             return None;
         };
 
+        // Before the wait, so that the executions are noted in their order.
+        let window = match source {
+            Source::Hit { age } | Source::Stale { age } if !is_concurrent => self.window_of_change(execution, age),
+            _ => None,
+        };
+        if trial.route.may_be_race() && Box::pin(self.races.explain(trial, end, key, (shared, source))).await {
+            return None;
+        }
         let result = own.differences(shared);
         let request = own.request.differences(&shared.request);
         trial.route.mismatch(&Mismatch { is_concurrent, is_grpc: trial.request.is_grpc(), result, request });
-        match source {
-            Source::Hit { age } | Source::Stale { age } if !is_concurrent => {
-                Some((execution, self.window_of_change(execution, age)?))
-            }
-            _ => None,
-        }
+        Some((execution, window?))
     }
 
     /// Returns the time between the last execution that had another result and this one, which differs from a fingerprint of this `age`.
@@ -329,10 +344,15 @@ impl Prediction {
 }
 
 /// Returns the work of a flight: it takes as long as the request's own work, and returns the fingerprint of its result.
-fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>) -> Work<Arc<Fingerprint>> {
+fn lead<O: Observed>(
+    trial: &Arc<Trial<O>>,
+    key: &Key,
+    versions: &Arc<Overlaps>,
+    races: &Arc<Races>,
+) -> Work<Arc<Fingerprint>> {
     let trial = Arc::clone(trial);
     let key = key.clone();
-    let versions = Arc::clone(versions);
+    let (versions, races) = (Arc::clone(versions), Arc::clone(races));
     Box::new(move |start| {
         Box::pin(async move {
             let began = Instant::now();
@@ -364,9 +384,13 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>)
                 _ => sharing.reason(),
             };
             trial.route.execution(reason, began);
+            let fingerprint = |tags: Vec<_>| {
+                let is_doubtful = races.is_invalidated(&trial, &key, &tags);
+                Fingerprint { tags, is_doubtful, ..trial.request.fingerprint(output) }
+            };
             match sharing {
                 Sharing::Stored { fresh, stale, tags } => {
-                    let mut fingerprint = trial.fingerprint(output, tags);
+                    let mut fingerprint = fingerprint(tags);
                     if let (Some(digest), None) = (fingerprint.compared_digest(), start.uncoordinated) {
                         let key = xxh3_64(key.canonical());
                         let own = Execution { key, digest, started: trial.started, ended: *at, stored: Instant::now() };
@@ -376,7 +400,7 @@ fn lead<O: Observed>(trial: &Arc<Trial<O>>, key: &Key, versions: &Arc<Overlaps>)
                     let value = Arc::new(fingerprint);
                     WorkResult::Value { value, fresh, stale, keep: Duration::ZERO, earlier_cost: Duration::ZERO }
                 }
-                Sharing::Waiting { tags, .. } => WorkResult::ForWaiters(Arc::new(trial.fingerprint(output, tags))),
+                Sharing::Waiting { tags, .. } => WorkResult::ForWaiters(Arc::new(fingerprint(tags))),
                 Sharing::Refused { pause, .. } => WorkResult::Uncacheable { ttl: pause, evicts: true },
                 Sharing::Failed => WorkResult::Failed(None),
             }

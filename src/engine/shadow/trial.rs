@@ -5,7 +5,12 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::SetOnce, time::Instant};
 
 use super::fingerprint::Fingerprint;
-use crate::{backend::Tag, engine::budget::Reservation, key::Key, monitor::ShadowRoute};
+use crate::{
+    backend::{Stamp, Tag},
+    engine::budget::Reservation,
+    key::Key,
+    monitor::ShadowRoute,
+};
 
 /// Returns the key of the fingerprints for `key`. No request has it. As a variant, it is invalidated together with `key`, also by
 /// replicas that know no shadow mode.
@@ -109,6 +114,7 @@ pub(super) struct Trial<O: Observed> {
     pub(super) request: O,
     pub(super) route: ShadowRoute,
     pub(super) started: Instant,
+    pub(super) stamp: Stamp,
     /// `None` if the caller has left, or its work has panicked.
     end: SetOnce<Option<End<O::Output>>>,
     _reservation: Reservation,
@@ -120,20 +126,26 @@ pub(super) struct End<T> {
 }
 
 impl<O: Observed> Trial<O> {
-    pub(super) fn start(request: O, route: ShadowRoute, reservation: Reservation) -> (Arc<Self>, Reporter<O>) {
-        let trial =
-            Arc::new(Self { request, route, started: Instant::now(), end: SetOnce::new(), _reservation: reservation });
+    pub(super) fn start(
+        request: O,
+        route: ShadowRoute,
+        stamp: Stamp,
+        reservation: Reservation,
+    ) -> (Arc<Self>, Reporter<O>) {
+        let trial = Arc::new(Self {
+            request,
+            route,
+            started: Instant::now(),
+            stamp,
+            end: SetOnce::new(),
+            _reservation: reservation,
+        });
         (Arc::clone(&trial), Reporter(trial))
     }
 
     /// Waits for the end of the request's own work.
     pub(super) async fn end(&self) -> Option<&End<O::Output>> {
         self.end.wait().await.as_ref()
-    }
-
-    /// Returns the whole fingerprint of a result.
-    pub(super) fn fingerprint(&self, output: &O::Output, tags: Vec<Tag>) -> Fingerprint {
-        Fingerprint { tags, ..self.request.fingerprint(output) }
     }
 }
 

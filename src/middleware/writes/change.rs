@@ -133,6 +133,9 @@ pub(crate) async fn change(
         }
     };
     let time = ResponseTime { received_at: SystemTime::now(), delay: started.elapsed() };
+    if let Some(shadow) = context.config.rollout.shadow_for_write(&context.engine) {
+        shadow.note_write_duration(time.delay);
+    }
 
     let mut outcome = WriteOutcome::of_response(head.status, &head.headers);
     if let Some(is_rejection) = is_rejection
