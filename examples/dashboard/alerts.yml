@@ -46,11 +46,14 @@ groups:
             Other replicas can serve outdated responses until they arrive. They are lost if this replica stops first, so restore
             its access to Redis before you deploy, or call purge_all afterwards.
 
-      # Fires for 15 minutes if a replica is gone, or if its gauge fell between the same two scrapes in which a restart reset its counters.
+      # Fires for 15 minutes if a replica is gone for 90 s, which is more than one failed scrape at any usual interval, or
+      # if its gauge fell between the same two scrapes in which a restart reset its counters.
       # It cannot see invalidations that fail after the last scrape, so also alert on the log line "`drain` has given up".
       - alert: SingleflightInvalidationsLost
         expr: |
-          sum by (instance) (last_over_time(singleflight_pending_invalidations[15m]) unless singleflight_pending_invalidations) > 0
+          sum by (instance) (
+            last_over_time(singleflight_pending_invalidations[15m]) unless present_over_time(singleflight_pending_invalidations[90s])
+          ) > 0
           or sum by (instance) (max_over_time(
             (-idelta(singleflight_pending_invalidations[5m]) > 0 and on (instance) idelta(singleflight_backend_failures_total[5m]) < 0)[15m:5s]
           ))
@@ -58,8 +61,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped while invalidations were pending"
           description: >-
-            Unless `drain` has delivered them, responses stay outdated until their TTL ends. Call purge_all, or use the live page to
-            purge everything, once all replicas reach Redis.
+            Other replicas purge for its writes, if it had reached Redis since the first one. Its plain invalidations and purges are
+            lost unless `drain` has delivered them: repeat them, or purge everything once all replicas reach Redis.
 
       # Layers with less than one request in ten seconds are left out.
       - alert: SingleflightClientsGiveUp
@@ -93,7 +96,8 @@ groups:
         expr: |
           sum by (layer) (increase(singleflight_requests_total{reason="outcome_unknown"}[15m])) > 0
           or sum by (layer) (
-            singleflight_requests_total{reason="outcome_unknown"} unless singleflight_requests_total{reason="outcome_unknown"} offset 5m
+            singleflight_requests_total{reason="outcome_unknown"}
+            unless present_over_time(singleflight_requests_total{reason="outcome_unknown"}[1h] offset 5m)
           ) > 0
         labels: { severity: critical }
         annotations:

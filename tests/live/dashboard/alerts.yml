@@ -151,3 +151,12 @@ tests:
         eval_time: 6m
         exp_samples:
           - { labels: '{alertname="SingleflightOutcomeUnknown"}', value: 2 }
+
+  # Prometheus marks a series as stale at once. The old unknown outcome has its own alert at the start.
+  - name: one failed scrape fires no alert
+    interval: 15s
+    input_series:
+      - { series: 'singleflight_requests_total{layer="payments", outcome="refused", reason="outcome_unknown"}', values: 1x99 stale 1x100 }
+      - { series: 'singleflight_pending_invalidations{instance="one"}', values: 0x98 4 stale 0x100 }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 45m }
