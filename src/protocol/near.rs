@@ -5,8 +5,8 @@
 //! through the store. Messages on one connection keep their order, so all changes from before the last proof have arrived with it.
 //!
 //! With a *lag*, a copy is a hit only for that long after a proof was sent, and a writer returns that long after the store has applied its
-//! change. A read that starts later therefore needs a proof from after the change, which arrives behind its message. A reader records its lag in the store before
-//! each periodic proof, and a writer reads it after its change. If it finds none, the next proof comes after that change too.
+//! change. A read that starts later therefore needs a proof from after the change, which arrives behind its message. A reader records
+//! its lag in the store before each periodic proof, and a writer reads it after its change. If it finds none, the next proof comes later too.
 //!
 //! Redis's `CLIENT TRACKING` is not used, because several managed services lack it, and Redis would have to remember
 //! every key that each replica has read.

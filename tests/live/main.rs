@@ -4,6 +4,7 @@ mod acl;
 mod addresses;
 mod after_writes;
 mod attacks;
+mod blocked_writer;
 mod busy;
 mod cluster;
 mod cluster_moves;

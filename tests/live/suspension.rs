@@ -2,10 +2,17 @@
 
 use std::{thread, time::Duration};
 
+use futures_util::FutureExt;
 use tokio::time::{pause, resume};
 use tower_singleflight::{LockError, Mutex};
 
-use crate::support::{PATIENCE, Server, fleet::APP, locks::lock_keys, patient};
+use crate::support::{
+    PATIENCE, Proxy, Server,
+    calls::LONG,
+    fleet::{APP, group, until},
+    locks::lock_keys,
+    patient,
+};
 
 /// Fails if a guard goes by the monotonic clock alone, so that it is valid beside the next holder.
 #[tokio::test]
@@ -29,4 +36,24 @@ async fn guard_is_invalid_after_a_suspension_that_outlasts_its_lease() {
     }
     assert!(guard.valid_until() <= tokio::time::Instant::now());
     assert!(matches!(guard.unlock().await, Err(LockError::Expired)));
+}
+
+/// The proof from before the suspension seems recent, and the message of the write is still on its way.
+#[tokio::test]
+async fn near_cache_trusts_no_copy_after_a_suspension() {
+    let server = Server::start();
+    let proxy = Proxy::start(server.port()).await;
+    let reader = patient(APP).near_cache(1 << 20).near_cache_lag(Duration::ZERO).connect(&proxy.url()).await.unwrap();
+    let [reader, writer] =
+        [reader, patient(APP).connect(&server.url()).await.unwrap()].map(|redis| group(redis).ttl(LONG));
+    writer.put("key", &"old".to_owned()).await.unwrap();
+    let is_near_hit = async || reader.get("key").now_or_never().is_some();
+    until(true, async || reader.get("key").await.is_ok() && is_near_hit().await).await;
+
+    proxy.hold_subscriptions(true);
+    writer.invalidate("key").await.unwrap();
+    pause();
+    thread::sleep(Duration::from_millis(500));
+    resume();
+    assert_eq!(reader.get("key").await.unwrap(), None);
 }

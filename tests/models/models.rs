@@ -11,6 +11,7 @@ mod permits;
 mod protocol;
 mod purges;
 mod shared;
+mod writers;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

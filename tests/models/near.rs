@@ -35,6 +35,10 @@ enum Mutation {
     ReaderIgnoresLag,
     /// A requested proof counts like a periodic one.
     TrustsRequestedProof,
+    /// A periodic proof is sent before the lag is recorded.
+    ProvesFirst,
+    /// A periodic proof may follow its record after any time.
+    ProvesLate,
 }
 
 /// The number of times that each action is possible.
@@ -47,6 +51,8 @@ struct Setup {
     seconds: u8,
     requested_proofs: u8,
     lag: Duration,
+    /// Writers have no setting, and only know the lag that the reader has recorded.
+    is_recorded: bool,
     mutation: Option<Mutation>,
 }
 
@@ -62,6 +68,8 @@ enum Action {
     Return,
     /// This replica changes the record, and receives the reply.
     ChangeHere,
+    /// This replica records its lag in the server.
+    Record,
     /// This replica sends itself a message through a server.
     Prove(u64),
     /// The same, without the checks of a periodic proof.
@@ -81,6 +89,7 @@ enum Event {
     UsesCopyAfterReconnect,
     UsesCopyAfterReturn,
     UsesRequestedProof,
+    FindsNoLag,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -93,6 +102,8 @@ enum Message {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Change {
     at: Instant<Local>,
+    /// The lag that its writer knows.
+    lag: Duration,
     is_own: bool,
     has_returned: bool,
 }
@@ -107,6 +118,8 @@ struct World {
     messages: [Vec<Message>; 2],
     /// The last periodic proof that each server has delivered since any reconnect.
     proofs: [Option<Instant<Local>>; 2],
+    /// When the lag was last recorded.
+    recorded: Option<Instant<Local>>,
     /// The read that runs, and the number of changes when it was executed.
     read: Option<(Known, Option<usize>)>,
     copy: Option<(usize, Known)>,
@@ -118,8 +131,8 @@ impl World {
     fn new(setup: &Setup) -> Self {
         let mut inboxes = Inboxes::default();
         setup.servers().for_each(|server| assert_eq!(inboxes.added(), server));
-        let (changed, messages, proofs, changes, read, copy, taken) = Default::default();
-        Self { now: Instant::from_micros(1), changed, inboxes, changes, messages, proofs, read, copy, taken }
+        let (changed, messages, proofs, recorded, changes, read, copy, taken) = Default::default();
+        Self { now: Instant::from_micros(1), changed, inboxes, changes, messages, proofs, recorded, read, copy, taken }
     }
 
     fn known(&self, setup: &Setup) -> Known {
@@ -139,15 +152,21 @@ impl World {
         self.taken.iter().filter(|action| is_counted(action)).count() as u8
     }
 
-    fn change(&mut self, is_own: bool) {
-        self.changed.push(Change { at: self.now, is_own, has_returned: is_own });
+    fn may_prove(&self, setup: &Setup) -> bool {
+        let is_held = |recorded| is_lag_held(recorded, self.now) || setup.has(Mutation::ProvesLate);
+        !setup.is_recorded || setup.has(Mutation::ProvesFirst) || self.recorded.is_some_and(is_held)
+    }
+
+    fn change(&mut self, setup: &Setup, is_own: bool) {
+        let is_known = !setup.is_recorded || self.recorded.is_some_and(|at| self.now < at.after(LAG_HOLD));
+        let lag = if is_known && !setup.has(Mutation::WriterDoesNotWait) { setup.lag } else { Duration::ZERO };
+        self.changed.push(Change { at: self.now, lag, is_own, has_returned: is_own });
         self.messages[0].push(Message::Changed);
     }
 
     /// Returns the oldest change of another replica whose wait is over.
-    fn may_return(&self, setup: &Setup) -> Option<usize> {
-        let wait = if setup.has(Mutation::WriterDoesNotWait) { Duration::ZERO } else { setup.lag };
-        self.changed.iter().position(|change| !change.has_returned && self.now >= change.at.after(wait))
+    fn may_return(&self) -> Option<usize> {
+        self.changed.iter().position(|change| !change.has_returned && self.now >= change.at.after(change.lag))
     }
 }
 
@@ -178,10 +197,11 @@ impl Model for World {
         add(Change, counted(Change) < setup.changes);
         add(ChangeHere, counted(ChangeHere) < setup.own_changes);
         add(Wait, counted(Wait) < setup.seconds);
-        add(Return, !setup.lag.is_zero() && self.may_return(setup).is_some());
+        add(Return, !setup.lag.is_zero() && self.may_return().is_some());
         add(RequestProof, counted(RequestProof) < setup.requested_proofs);
+        add(Record, setup.is_recorded && counted(Record) < setup.proofs);
         for server in setup.servers() {
-            add(Prove(server), counted(Prove(server)) < setup.proofs);
+            add(Prove(server), counted(Prove(server)) < setup.proofs && self.may_prove(setup));
             add(Deliver(server), !self.messages[server as usize].is_empty());
             add(Reconnect(server), self.count(|taken| matches!(taken, Reconnect(_))) < setup.reconnects);
         }
@@ -201,13 +221,17 @@ impl Model for World {
                 let known = if setup.has(Mutation::NotesReply) { self.known(setup) } else { known };
                 self.copy = version.map(|version| (version, known));
             }
-            Action::Change => self.change(false),
+            Action::Change => self.change(setup, false),
+            Action::Record => self.recorded = Some(self.now),
             Action::Return => {
-                let change = self.may_return(setup).expect("a wait is over");
+                let change = self.may_return().expect("a wait is over");
+                if self.changed[change].lag.is_zero() && self.copy.is_some() {
+                    trail.saw(Event::FindsNoLag);
+                }
                 self.changed[change].has_returned = true;
             }
             Action::ChangeHere => {
-                self.change(true);
+                self.change(setup, true);
                 self.changes += u32::from(!setup.has(Mutation::ForgetsOwnChanges));
             }
             Action::Prove(server) => self.messages[server as usize].push(Message::Proof(ProofKind::Periodic, self.now)),
@@ -291,6 +315,7 @@ const SLOW: Setup = Setup {
     seconds: 4,
     requested_proofs: 0,
     lag: Duration::ZERO,
+    is_recorded: false,
     mutation: None,
 };
 
@@ -303,7 +328,10 @@ const LAGGING: Setup =
 
 const LAGGING_AND_BROKEN_OFF: Setup = Setup { changes: 1, proofs: 2, requested_proofs: 1, reconnects: 1, ..LAGGING };
 
+const RECORDED: Setup = Setup { reads: 1, changes: 1, seconds: 7, is_recorded: true, ..LAGGING };
+
 configurations! {
+    copies_with_a_recorded_lag: RECORDED => [UsesCopyAfterReturn UsesRequestedProof FindsNoLag];
     copies_on_slow_connections: SLOW => [UsesCopy UsesChangedCopy RefusesChangedCopy];
     copies_and_lost_connections: BROKEN_OFF => [UsesCopy UsesCopyAfterReconnect UsesChangedCopy];
     copies_and_own_changes: OWN => [UsesCopy UsesChangedCopy RefusesChangedCopy];
@@ -324,4 +352,6 @@ mutants! {
     reader_without_the_lag: ReaderIgnoresLag in LAGGING => "returned";
     copies_from_before_a_reconnect_with_a_lag: KeepsOldCopies in LAGGING_AND_BROKEN_OFF => "returned";
     requested_proof_instead_of_a_periodic_one: TrustsRequestedProof in LAGGING => "checked";
+    proof_before_the_lag_is_recorded: ProvesFirst in RECORDED => "returned";
+    proof_long_after_the_lag_was_recorded: ProvesLate in RECORDED => "returned";
 }

@@ -155,7 +155,7 @@ async fn invalidation_outlives_its_caller() {
 async fn nested_writes_wait_one_budget_while_redis_hangs() {
     let server = Server::start();
     let proxy = server.proxy();
-    let redis = proxy.connect_with(Redis::builder(APP).near_cache(1 << 20)).await;
+    let redis = proxy.connect_with(Redis::builder(APP).near_cache(1 << 20).near_cache_lag(MOMENT)).await;
     let writer = rows(redis).also_invalidate_versions([2, 3]);
     let reader = rows(server.connect().await);
     let healthy = reader.clone().version(9);
@@ -168,7 +168,8 @@ async fn nested_writes_wait_one_budget_while_redis_hangs() {
     proxy.hang(true);
     let nested = writer.write(0, healthy.write(0, writer.write(1, writer.write(2, commit()))));
     // The budget is extended once, by 15 ms, if it ends just before the command counts as late.
-    takes(BUDGET..=BUDGET + 2 * MOMENT, nested).await.unwrap();
+    // Each of the four writes also waits for the lag.
+    takes(BUDGET..=BUDGET + 7 * MOMENT, nested).await.unwrap();
     for key in 0..3 {
         assert_eq!(read(&writer, key, NEW).await, NEW);
     }

@@ -17,6 +17,7 @@ mod jitter;
 mod leftovers;
 mod log;
 mod losses;
+mod lost_writers;
 mod many_flights;
 mod member_order;
 mod mutex;

@@ -536,3 +536,25 @@ async fn permit_is_free_immediately_however_its_flight_ends() {
         sleep(MOMENT).await;
     }
 }
+
+/// Fails if each command that meets `NOSCRIPT` sends the source again.
+#[tokio::test(start_paused = true)]
+async fn connection_sends_a_lost_script_once() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let group = group(proxy.connect().await).ttl(LONG);
+    warm(&group, 10).await;
+    let sources = || proxy.commands().iter().filter(|command| *command == "EVAL").count();
+    let before = sources();
+
+    server.flush_scripts();
+    let miss = |key: u32| {
+        let group = group.clone();
+        async move { group.run_with_source(key, || async { Ok::<_, std::convert::Infallible>(String::new()) }).await }
+    };
+    let answers = (0..1000).map(miss).collect::<JoinSet<_>>().join_all().await;
+    sleep(MOMENT).await;
+
+    assert!(answers.into_iter().all(|answer| answer.unwrap().source == Source::Led));
+    assert!(sources() - before < 10, "{} sources", sources() - before);
+}

@@ -46,7 +46,7 @@ impl<T: Clone + Send + Sync + 'static, K> OpenWrite<'_, T, K> {
     /// Invalidates after the result of the write. It does not wait for a backend on which a nested write has just `timed_out`.
     ///
     /// Returns whether it has sent invalidations.
-    async fn end(mut self, is_ok: bool, mut timed_out: Vec<ProcessState>) -> bool {
+    async fn end(mut self, is_ok: bool, timed_out: &mut Vec<ProcessState>) -> bool {
         let engine = &self.group.engine;
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
 
@@ -65,8 +65,6 @@ impl<T: Clone + Send + Sync + 'static, K> OpenWrite<'_, T, K> {
         if is_in_time == Some(false) {
             timed_out.push(engine.process_state().clone());
         }
-
-        let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
         is_in_time.is_some()
     }
 
@@ -267,7 +265,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             yield_now().await;
 
             let has_committed = &mut open.has_committed;
-            let (result, timed_out) = poll_fn(move |cx| {
+            let (result, mut timed_out) = poll_fn(move |cx| {
                 let poll = || {
                     let polled = future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
                     *has_committed |= HAS_COMMITTED.with(Cell::get);
@@ -284,12 +282,13 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             drop(first_invalidation);
 
             let state = self.engine.process_state();
-            if open.end(result.is_ok(), timed_out).await && !state.near_wait.remaining().is_zero() {
+            if open.end(result.is_ok(), &mut timed_out).await && !state.near_wait.remaining().is_zero() {
                 if result.is_ok() {
                     report_commit();
                 }
                 state.wait_for_near_caches().await;
             }
+            let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
             result
         }
     }

@@ -55,11 +55,11 @@ async fn commands(lag: Option<Duration>, arrivals: Arrivals, keys: u32, distance
     proxy.delay(distance);
     sleep(SECOND).await;
 
-    // Each periodic proof follows a `PEXPIRE` and a `GET`. The end of a count can fall between them.
+    // Each periodic proof follows an `EVAL` that records the lag, and a `GET`. The end of a count can fall between them.
     let sent = || {
         let commands = proxy.commands();
         let count = |name| commands.iter().filter(|command| *command == name).count();
-        commands.len() - count("PEXPIRE") - 2 * count("GET")
+        commands.len() - count("EVAL") - 2 * count("GET")
     };
     let mut counts = Vec::new();
     for (rate, length) in RATES {

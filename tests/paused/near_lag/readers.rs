@@ -108,7 +108,7 @@ async fn work_that_fills_the_cache_reads_from_redis() {
         sleep(MOMENT).await;
         until_near_hit(&users, 0, OLD).await;
         proxy.hold_subscriptions(true);
-        writer.invalidate(0).await.unwrap();
+        timeout(MOMENT, writer.invalidate(0)).await.expect_err("the writer waits for the lag");
         assert_eq!(read(&users, 0, NEW).await, OLD, "other callers still receive the copy");
 
         let load = load.clone();

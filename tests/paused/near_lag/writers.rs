@@ -28,7 +28,7 @@ use tower_singleflight::{
     settings::BackendSettings,
 };
 
-use super::{job, read, rows, send};
+use super::{job, read, reader, rows, send, until_near_hit};
 use crate::rig::{APP, BUDGET, Endpoint, MOMENT, Server, assert_elapsed, takes};
 
 /// Longer than the budget and the command timeout, of which the wait must be no part.
@@ -205,28 +205,75 @@ async fn write_of_unknown_outcome_waits() {
     waits_once(send(&shop(layer(redis)), "PUT", "/items/500", "")).await;
 }
 
-/// Fails if an outage makes writes slower than their budget, or if the retries after it wait.
+/// Fails if writes wait for a change that Redis has refused, or if the retries after the outage wait.
 #[tokio::test(start_paused = true)]
-async fn write_without_an_acknowledgement_does_not_wait() {
-    for is_hanging in [true, false] {
-        let server = Server::start();
-        let redis = job(&server, LAG).await;
-        let group = rows(redis.clone());
-        let app = shop(layer(redis.clone()));
+async fn refused_write_does_not_wait() {
+    let server = Server::start();
+    let redis = job(&server, LAG).await;
+    let group = rows(redis.clone());
+    let app = shop(layer(redis.clone()));
 
-        if is_hanging {
-            server.pause();
-        } else {
-            server.refuse_writes(true);
-        }
-        does_not_wait(group.write(1, commit())).await.unwrap();
-        does_not_wait(send(&app, "PUT", "/items/200", "")).await;
-        takes(..LAG, group.purge_all()).await.unwrap_err();
+    server.refuse_writes(true);
+    does_not_wait(group.write(1, commit())).await.unwrap();
+    does_not_wait(send(&app, "PUT", "/items/200", "")).await;
+    takes(..LAG, group.purge_all()).await.unwrap_err();
 
-        server.resume();
-        server.refuse_writes(false);
-        takes(..LAG, redis.drain(LONG)).await;
-    }
+    server.refuse_writes(false);
+    takes(..LAG, redis.drain(LONG)).await;
+}
+
+/// Redis has the change, but its reply and its message to the reader are late. Fails if the writer returns before the reader knows.
+#[tokio::test(start_paused = true)]
+async fn write_with_a_late_acknowledgement_waits() {
+    let server = Server::start();
+    let (far, near) = (server.proxy(), server.proxy());
+    let reader = rows(reader(&near, LAG).await);
+    until_near_hit(&reader, 1, 1).await;
+    let writer = rows(far.connect().await);
+    sleep(MOMENT).await;
+
+    far.delay(BUDGET + 5 * MOMENT);
+    near.hold_subscriptions(true);
+    writer.write(1, commit()).await.unwrap();
+    assert_eq!(read(&reader, 1, 2).await, 2);
+}
+
+/// Fails if a writer needs a setting, if it keeps the lag of a reader that is gone, or if the shorter of two lags counts.
+#[tokio::test(start_paused = true)]
+async fn job_without_a_setting_waits_for_the_longest_lag_of_the_live_readers() {
+    let server = Server::start();
+    let writer = rows(server.connect().await);
+    takes(..MOMENT, writer.invalidate(1)).await.unwrap();
+
+    let proxy = server.proxy();
+    let by_default = rows(proxy.connect_with(Redis::builder(APP).near_cache(1 << 20)).await);
+    until_near_hit(&by_default, 1, 1).await;
+    proxy.hold_subscriptions(true);
+    takes(20 * MS..20 * MS + MOMENT, writer.invalidate(1)).await.unwrap();
+    assert_eq!(read(&by_default, 1, 2).await, 2);
+
+    let patient = rows(reader(&server, LAG).await);
+    until_near_hit(&patient, 1, 2).await;
+    waits_once(writer.invalidate(1)).await.unwrap();
+    waits_once(writer.put(1, &3)).await.unwrap();
+    waits_once(writer.purge_tag("tag")).await.unwrap();
+    waits_once(rows(job(&server, MOMENT).await).invalidate(1)).await.unwrap();
+
+    drop((patient, by_default));
+    sleep(2 * STREAM).await;
+    takes(..MOMENT, writer.invalidate(1)).await.unwrap();
+    assert!(!server.run::<bool>(&["EXISTS", &format!("sf2:app:{{{APP}}}:l")]).await);
+}
+
+/// Fails if a reader that has given up the lag makes writers wait.
+#[tokio::test(start_paused = true)]
+async fn lag_of_zero_makes_nobody_wait() {
+    let server = Server::start();
+    let reader = rows(reader(&server, Duration::ZERO).await);
+    until_near_hit(&reader, 1, 1).await;
+
+    takes(..MOMENT, rows(server.connect().await).invalidate(1)).await.unwrap();
+    takes(..MOMENT, reader.invalidate(1)).await.unwrap();
 }
 
 /// Fails if a write that is dropped during its wait counts as one of unknown outcome, or keeps a shutdown waiting.
@@ -240,8 +287,8 @@ async fn caller_that_leaves_during_the_wait_leaves_nothing_behind() {
 
     timeout(LAG / 2, group.write(1, commit())).await.unwrap_err();
     timeout(LAG / 2, send(&app, "PUT", "/items/200", "")).await.unwrap_err();
+    takes(..MOMENT, redis.drain(LONG)).await;
     let commands = proxy.commands();
-    takes(..MS, redis.drain(LONG)).await;
     sleep(STREAM).await;
     assert_eq!(proxy.commands(), commands);
 }
