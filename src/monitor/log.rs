@@ -1,10 +1,26 @@
 //! Events for the log of the application. Without the feature `tracing`, they are dropped.
 
+/// A message with its control characters escaped. It may quote a client, a stored value or a server, which must not forge a line.
+#[cfg(feature = "tracing")]
+pub(crate) struct OneLine<'a>(pub(crate) std::fmt::Arguments<'a>);
+
+#[cfg(feature = "tracing")]
+impl std::fmt::Display for OneLine<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.to_string().chars().try_for_each(|letter| match letter {
+            '\0'..='\x1f' | '\x7f'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                write!(f, "{}", letter.escape_default())
+            }
+            _ => write!(f, "{letter}"),
+        })
+    }
+}
+
 /// Writes an event with a level of `tracing`, such as `WARN`, and a message.
 #[cfg(feature = "tracing")]
 macro_rules! log {
     ($level:ident, $($message:tt)*) => {
-        ::tracing::event!(target: "tower_singleflight", ::tracing::Level::$level, $($message)*)
+        ::tracing::event!(target: "tower_singleflight", ::tracing::Level::$level, "{}", $crate::monitor::OneLine(format_args!($($message)*)))
     };
 }
 #[cfg(not(feature = "tracing"))]

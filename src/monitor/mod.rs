@@ -63,13 +63,15 @@ pub(crate) const IS_ENABLED: bool = cfg!(feature = "__monitor");
 
 #[cfg(feature = "__monitor")]
 pub(crate) use self::layer::{Claim, Monitor, MonitoredExecution, MonitoredRequest};
+#[cfg(feature = "tracing")]
+pub(crate) use self::log::OneLine;
 pub use self::trace_id::TraceId;
 #[cfg(feature = "admin")]
 pub(crate) use self::{
     activity::{
         Cause, Counts, Demand, Flight, Limit, Prediction, Report, STEP, SlowExecution, Subject, Target, Verified,
     },
-    fleet::Fleet,
+    fleet::{Fleet, Received},
     process::{Process, WaitingRequests},
 };
 pub(crate) use self::{

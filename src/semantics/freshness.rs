@@ -3,6 +3,7 @@
 //! These are the rules for any shared cache. [`shareable`](super::shareable) and [`vary`](super::vary) contain the
 //! other conditions for reusing a response.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use http::{
@@ -231,11 +232,13 @@ impl Freshness {
     /// Returns the headers or trailers that other clients may receive. The `Age` of the response is part of `self`.
     pub(crate) fn shared_headers(&self, headers: &HeaderMap) -> HeaderMap {
         let mut shared = HeaderMap::with_capacity(headers.keys_len());
+        let must_not_copy = must_not_copy(headers);
+        let excluded = BTreeSet::from_iter(self.excluded_headers.iter().map(HeaderName::as_str));
         // Removing headers from a clone would change the order of the others.
         for (name, line) in headers {
             // A token in the head prevents sharing, but trailers arrive after that decision.
-            let is_own = must_not_copy(name, headers) || is_token(name);
-            if *name != AGE && !self.excluded_headers.contains(name) && !is_own {
+            let is_own = must_not_copy(name) || is_token(name);
+            if *name != AGE && !excluded.contains(name.as_str()) && !is_own {
                 shared.append(name, line.clone());
             }
         }

@@ -4,6 +4,8 @@
 //! safe: callers only use it to restrict sharing. [`cache_control`](super::cache_control) also reads directives that
 //! allow it, and therefore follows the grammar.
 
+use std::collections::BTreeSet;
+
 use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{AsHeaderName, CONNECTION, CONTENT_LENGTH, PROXY_AUTHORIZATION, TRANSFER_ENCODING},
@@ -65,21 +67,26 @@ pub(crate) fn header_name(setting: &str, name: &str) -> HeaderName {
     }
 }
 
-/// Returns whether a header belongs to one connection, one request or one client. Copies of a response for other
-/// clients must not contain it.
-pub(crate) fn must_not_copy(name: &HeaderName, headers: &HeaderMap) -> bool {
+/// Returns a test of whether one of these headers belongs to one connection, one request or one client. Copies of a response for
+/// other clients must not contain it.
+pub(crate) fn must_not_copy(headers: &HeaderMap) -> impl Fn(&HeaderName) -> bool {
+    let is_of_connection = is_of_connection(headers);
     // "Header fields that are specific to the proxy that a cache uses when forwarding a request MUST NOT be stored"
     // (RFC 9111 §3.1).
-    is_of_connection(name, headers) || is_of_exchange(name) || name.as_str().starts_with("proxy-")
+    move |name| is_of_connection(name) || is_of_exchange(name) || name.as_str().starts_with("proxy-")
 }
 
 /// "The Connection header field and fields whose names are listed in it are required [..] to be removed before
 /// forwarding the message" (RFC 9111 §3.1).
-pub(crate) fn is_of_connection(name: &HeaderName, headers: &HeaderMap) -> bool {
-    matches!(name.as_str(), "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade")
-        // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3).
-        || *name == CONTENT_LENGTH && headers.contains_key(TRANSFER_ENCODING)
-        || !describes_content(name.as_str()) && list_contains(headers, CONNECTION, name.as_str())
+pub(crate) fn is_of_connection(headers: &HeaderMap) -> impl Fn(&HeaderName) -> bool {
+    let listed: BTreeSet<_> =
+        headers.get_all(CONNECTION).iter().flat_map(element_names).map(<[u8]>::to_ascii_lowercase).collect();
+    move |name| {
+        matches!(name.as_str(), "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade")
+            // "The Transfer-Encoding overrides the Content-Length" (RFC 9112 §6.3).
+            || *name == CONTENT_LENGTH && headers.contains_key(TRANSFER_ENCODING)
+            || listed.contains(name.as_str().as_bytes()) && !describes_content(name.as_str())
+    }
 }
 
 /// Returns whether a copy without this header would have another meaning for later recipients. "A sender MUST NOT send a
@@ -265,10 +272,10 @@ mod tests {
             "x-request-id",
             "x-trace-id",
         ] {
-            assert!(must_not_copy(&HeaderName::from_static(name), &headers), "{name}");
+            assert!(must_not_copy(&headers)(&HeaderName::from_static(name)), "{name}");
         }
         for name in ["content-length", "date", "etag", "link", "trailer", "x-hops"] {
-            assert!(!must_not_copy(&HeaderName::from_static(name), &headers), "{name}");
+            assert!(!must_not_copy(&headers)(&HeaderName::from_static(name)), "{name}");
         }
     }
 
@@ -278,13 +285,13 @@ mod tests {
         let names = "cache-control, content-encoding, content-type, vary, x-hop";
         let headers = headers_of(&[("connection", names)]);
         for (name, is_removed) in names.split(", ").zip([false, false, false, false, true]) {
-            assert_eq!(must_not_copy(&HeaderName::from_static(name), &headers), is_removed, "{name}");
+            assert_eq!(must_not_copy(&headers)(&HeaderName::from_static(name)), is_removed, "{name}");
         }
     }
 
     #[test]
     fn transfer_encoding_overrides_content_length() {
         let headers = headers_of(&[("transfer-encoding", "chunked"), ("content-length", "3")]);
-        assert!(must_not_copy(&CONTENT_LENGTH, &headers));
+        assert!(must_not_copy(&headers)(&CONTENT_LENGTH));
     }
 }

@@ -123,6 +123,23 @@ async fn value_that_cannot_be_encoded_is_reported() {
     }
 }
 
+/// The error of serde quotes an unknown variant as it is.
+#[tokio::test(start_paused = true)]
+async fn cached_text_cannot_forge_a_line_of_the_log() {
+    #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    enum Role {
+        Guest,
+    }
+    let memory = Memory::new();
+    let old: Group<String> = Group::new(memory.replica(), "roles").ttl(secs(600));
+    old.put(1_u64, &"a\r\nERROR \u{1b}[2J\u{2028}".to_owned()).await.unwrap();
+
+    let new: Group<Role> = Group::new(memory, "roles").ttl(secs(600));
+    let (warnings, _) = reported("decode", async || assert_eq!(new.get(1_u64).await.unwrap(), None)).await;
+    let [warning] = &warnings[..] else { panic!("expected one warning: {warnings:?}") };
+    assert!(warning.contains(r"a\r\nERROR \u{1b}[2J\u{2028}"), "{warning}");
+}
+
 /// Fails if a way to read a value fails silently, or if a change of the codec returns anything but a miss.
 #[tokio::test(start_paused = true)]
 async fn value_that_cannot_be_decoded_is_reported() {

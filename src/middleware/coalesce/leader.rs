@@ -595,7 +595,7 @@ impl Leader<'_> {
         replaces_cached: bool,
     ) -> WorkResult<StoredResponse> {
         self.context.monitor.not_cached(&self.storing.target, || unshared.reason(&self.context.config, &response.head));
-        self.context.diagnostics().on_unshared(&response.head);
+        self.context.diagnostics().on_unshared(&response.head, unshared.has_unknown_tags());
         let (body, verdict) = match body {
             NewBody::Unread(body) => (ReplyBody::untouched(body), Verdict::Passed),
             NewBody::Checked(checked) => (checked.0, checked.2),

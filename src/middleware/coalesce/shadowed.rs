@@ -290,7 +290,7 @@ impl Observed for Shadowed {
         let (freshness, tags) = match (decision.cacheability, decision.shared) {
             (Cacheability::Failed(_), _) => return Sharing::Failed,
             (_, Err(unshared)) => {
-                self.context.diagnostics().on_unshared(&head);
+                self.context.diagnostics().on_unshared(&head, unshared.has_unknown_tags());
                 return self.refused(unshared.reason(config, &head).0);
             }
             (_, Ok(shared)) if !is_recorded => return Sharing::Waiting { reason: "stream", tags: shared.tags },

@@ -297,6 +297,10 @@ impl SharedHead {
 }
 
 impl Unshared {
+    pub(crate) fn has_unknown_tags(self) -> bool {
+        matches!(self, Self::Tags)
+    }
+
     /// Returns the label for metrics, and the header to blame if there is one.
     pub(crate) fn reason(self, config: &Config, head: &Parts) -> (&'static str, Option<String>) {
         match self {

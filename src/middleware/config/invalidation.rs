@@ -101,8 +101,8 @@ impl Invalidation {
     /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
     /// value of the write's parameter with the same name, if both follow the same literal segment or both are the first segment.
     /// Otherwise it matches any value, because the `{id}` of `/tasks/{id}` is not that of `/users/{id}`. Paths are compared after
-    /// percent-decoding. Inside `Router::nest`, a pattern matches with or without the prefix. All matching rules apply, including
-    /// those on other clones of the layer.
+    /// percent-decoding. Inside `Router::nest`, a pattern matches with or without a prefix of up to 16 segments. All matching rules
+    /// apply, including those on other clones of the layer.
     ///
     /// Where axum has matched a route, the rule cancels [`everything`](Self::everything) only if `write` is that whole route, with the
     /// prefix of `nest` and with any names for its parameters. After any other match both apply, and the log gives the full pattern.

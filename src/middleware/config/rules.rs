@@ -29,6 +29,9 @@ const EVERYTHING: &[u8] = b"everything";
 /// The same for a gRPC layer. The writes of an HTTP layer with the same name must not reach its replies.
 const ALL_REPLIES: &[u8] = b"all replies";
 
+/// The most segments in the prefix of a nested router that a read's layer does not see. Each costs a pass over the path.
+const MAX_PREFIX: usize = 16;
+
 /// The rules of a layer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
@@ -65,15 +68,15 @@ impl Rules {
         self.rules.push(rule);
     }
 
-    pub(crate) fn add_write(&mut self, method: &MethodPattern) {
-        if !self.writes.contains(method) {
-            self.writes.push(method.clone());
-        }
+    pub(crate) fn add_writes(&mut self, methods: impl IntoIterator<Item = MethodPattern>) {
+        self.writes.extend(methods);
+        self.writes.sort_by(|one, other| (&one.path, one.is_prefix).cmp(&(&other.path, other.is_prefix)));
+        self.writes.dedup();
     }
 
     /// Adds the rules of another layer.
     pub(super) fn include(&mut self, other: &Self) {
-        other.writes.iter().for_each(|method| self.add_write(method));
+        self.add_writes(other.writes.iter().cloned());
         for rule in &other.rules {
             let is_same =
                 |known: &Rule| known.method == rule.method && known.write == rule.write && known.reads == rule.reads;
@@ -136,7 +139,7 @@ impl Rules {
         paths.normalized().for_each(|path| visit(b"", &path));
         if self.spans_routers {
             let path = normalized(paths.sent);
-            for end in (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/')) {
+            for end in (1..=path.len()).filter(|end| path.get(*end).is_none_or(|byte| *byte == b'/')).take(MAX_PREFIX) {
                 let (prefix, rest) = path.split_at(end);
                 visit(prefix, if rest.is_empty() { b"/" } else { rest });
             }
@@ -247,4 +250,22 @@ fn tag(layer: &str, name: &[u8]) -> Tag {
         name.into()
     };
     Tag(xxh3_64_with_seed(&name, xxh3_64(layer.as_bytes())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if each segment of a client's path costs a pass over that path.
+    #[test]
+    fn long_path_has_few_views() {
+        let pattern = RoutePattern::of_route("/files/{*rest}").unwrap();
+        let rules =
+            Rules { spans_routers: true, targets: vec![Target { pattern, bound: Vec::new() }], ..Rules::default() };
+        let path = "/files".repeat(10_000);
+
+        let mut bytes = 0;
+        rules.for_each_view(Paths { sent: &path, seen: &path }, |prefix, rest| bytes += prefix.len() + rest.len());
+        assert_eq!(bytes, (1 + MAX_PREFIX) * path.len());
+    }
 }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The maximum number of tags of one response.
-const MAX_TAGS: usize = 500;
+pub(crate) const MAX_TAGS: usize = 500;
 
 /// The deepest path level that gets its own collection tag.
 const MAX_DEPTH: usize = 16;

@@ -2,6 +2,7 @@
 //!
 //! A write can be rare, so the absence of calls proves nothing about a rule. Such a warning needs a similar call, or settings that contradict each other.
 
+use std::collections::HashSet;
 use std::sync::{
     Mutex,
     atomic::{AtomicBool, Ordering},
@@ -80,6 +81,10 @@ pub(super) struct MethodNames {
 #[derive(Default)]
 struct State {
     names: Vec<Name>,
+    /// The role and the text of each name.
+    known: HashSet<(Role, String)>,
+    /// Whether each name is missing from `methods`. It is empty until a call follows the last new name.
+    unlisted: Vec<bool>,
     /// Each path is inspected once. Sampling calls instead would miss a rare write among health checks.
     inspected: Table<String, (), MAX_PATHS>,
 }
@@ -90,10 +95,17 @@ struct Name {
     has_matched: bool,
 }
 
+struct Call<'a> {
+    path: &'a str,
+    /// The roles of the names that match it.
+    roles: HashSet<Role>,
+}
+
 impl MethodNames {
     pub(super) fn add(&self, role: Role, method: &MethodPattern) {
         let mut state = lock(&self.state);
-        if !state.contains(role, method) {
+        if state.known.insert((role, method.to_string())) {
+            state.unlisted.clear();
             state.names.push(Name { role, method: method.clone(), has_matched: false });
             state.inspected = Table::default();
             self.needs_check.fetch_or(role != Role::Listed, Ordering::Relaxed);
@@ -115,8 +127,15 @@ impl MethodNames {
         for name in &mut state.names {
             name.has_matched |= name.method.matches(path) || name.method.matches(original(head).path());
         }
-        let mistake = |name: &Name| Some((name.role, name.method.to_string(), state.mistake(name, path)?));
-        let mistakes: Vec<_> = state.names.iter().filter_map(mistake).collect();
+        if state.unlisted.is_empty() {
+            state.unlisted = state.names.iter().map(|name| state.is_unlisted(name)).collect();
+        }
+        let roles = state.names.iter().filter(|name| name.method.matches(path)).map(|name| name.role).collect();
+        let call = Call { path, roles };
+        let mistake = |(name, is_unlisted): (&Name, &bool)| {
+            state.mistake(name, *is_unlisted, &call).map(|mistake| (name.role, name.method.to_string(), mistake))
+        };
+        let mistakes: Vec<_> = state.names.iter().zip(&state.unlisted).filter_map(mistake).collect();
         drop(state);
 
         for (role, method, mistake) in mistakes {
@@ -133,50 +152,55 @@ impl MethodNames {
     }
 }
 
+impl Call<'_> {
+    fn is_misspelt_by(&self, name: &Name) -> bool {
+        let likeness = likeness(&name.method, self.path);
+        !name.has_matched
+            && match likeness.name.max(likeness.package) {
+                Likeness::Same | Likeness::Misspelt => true,
+                Likeness::Sibling if matches!(name.role, Role::Write | Role::ListedWrite) => {
+                    !self.roles.contains(&Role::Write) && !self.roles.contains(&Role::ListedWrite)
+                }
+                Likeness::Sibling => !self.roles.contains(&name.role),
+                Likeness::Unrelated => false,
+            }
+    }
+}
+
 impl State {
-    /// Returns what is wrong with a name and how to fix it, as far as a call of `path` shows.
-    fn mistake(&self, name: &Name, path: &str) -> Option<String> {
+    /// Returns what is wrong with a name and how to fix it, as far as one call shows.
+    fn mistake(&self, name: &Name, is_unlisted: bool, call: &Call<'_>) -> Option<String> {
         const REMEDY: &str = "write it as \"/package.Service/Method\", spelt as in the .proto file";
 
-        let method = &name.method;
-        let is_read = self.covers(Role::Listed, path);
+        let (method, path) = (&name.method, call.path);
+        let is_read = call.roles.contains(&Role::Listed);
         match name.role {
             Role::Write | Role::ListedWrite if is_read && !method.is_prefix && method.matches(path) => {
                 Some("invalidates nothing, because it is also listed as a read: remove it from `methods`".to_owned())
             }
-            Role::Write if !is_read && self.is_misspelling(name, path) => Some(format!(
+            Role::Write if !is_read && call.is_misspelt_by(name) => Some(format!(
                 "has matched no call so far, while calls of {path:?} skip that rule: {REMEDY}, or give the other method its own rule"
             )),
-            Role::ListedWrite if !is_read && self.is_misspelling(name, path) => Some(format!(
+            Role::ListedWrite if !is_read && call.is_misspelt_by(name) => Some(format!(
                 "has matched no call so far, while there are calls of {path:?}: {REMEDY}, or add the other method too if it writes"
             )),
             Role::Write | Role::ListedWrite | Role::Listed => None,
             // A mistake that is repeated in `methods` is reported for that setting.
-            _ if self.contains(Role::Listed, method) => None,
-            _ if is_read && self.is_misspelling(name, path) => {
+            _ if self.known.contains(&(Role::Listed, method.to_string())) => None,
+            _ if is_read && call.is_misspelt_by(name) => {
                 Some(format!("does not match the cached method {path:?}: {REMEDY}"))
             }
-            _ if self.is_unlisted(name) => {
+            _ if is_unlisted => {
                 Some(format!("has no effect, because `methods` does not list it: {REMEDY}, or list it"))
             }
             _ => None,
         }
     }
 
-    fn is_misspelling(&self, name: &Name, path: &str) -> bool {
-        let likeness = likeness(&name.method, path);
-        !name.has_matched
-            && match likeness.name.max(likeness.package) {
-                Likeness::Same | Likeness::Misspelt => true,
-                Likeness::Sibling if matches!(name.role, Role::Write | Role::ListedWrite) => {
-                    !self.covers(Role::Write, path) && !self.covers(Role::ListedWrite, path)
-                }
-                Likeness::Sibling => !self.covers(name.role, path),
-                Likeness::Unrelated => false,
-            }
-    }
-
     fn is_unlisted(&self, name: &Name) -> bool {
+        if !matches!(name.role, Role::Keyed | Role::Target) {
+            return false;
+        }
         let method = &name.method;
         let service = method.path.trim_end_matches(|letter| letter != '/');
         // A rule may target a service that another process caches.
@@ -184,14 +208,6 @@ impl State {
             name.role == Role::Keyed || self.methods(Role::Listed).any(|listed| listed.path.starts_with(service));
         is_local
             && !self.methods(Role::Listed).any(|listed| listed.matches(&method.path) || method.matches(&listed.path))
-    }
-
-    fn covers(&self, role: Role, path: &str) -> bool {
-        self.methods(role).any(|method| method.matches(path))
-    }
-
-    fn contains(&self, role: Role, method: &MethodPattern) -> bool {
-        self.methods(role).any(|other| other == method)
     }
 
     fn methods(&self, role: Role) -> impl Iterator<Item = &MethodPattern> {

@@ -126,7 +126,10 @@ impl<'a> Diagnostics<'a> {
     }
 
     /// No other client receives this response, or would in the mode "on".
-    pub(crate) fn on_unshared(self, head: &response::Parts) {
+    pub(crate) fn on_unshared(self, head: &response::Parts, has_unknown_tags: bool) {
+        if has_unknown_tags {
+            tags::warn_of_unknown_tags(self.layer);
+        }
         self.state.unknown.inspect_response(self.layer, head);
     }
 

@@ -7,7 +7,7 @@ use crate::{
     backend::Tag,
     engine::UsedTags,
     middleware::{
-        config::tag_extensions::PurgeTags,
+        config::{tag_extensions::PurgeTags, tags::MAX_TAGS},
         request::{classify::is_unsafe, route_name::KeptRoute},
         response::semantics::ResponseSemantics,
     },
@@ -29,6 +29,15 @@ pub(super) fn route_of_bypass(layer: InspectedLayer<'_>, head: &Parts) -> Option
         ResponseSemantics::Grpc(_) => is_grpc(&head.headers),
     };
     is_ours.then(|| KeptRoute::of(head, layer.config.semantics))
+}
+
+/// Warns of a response that is not shared, because a purge could miss it.
+pub(super) fn warn_of_unknown_tags(layer: InspectedLayer<'_>) {
+    log_due!(
+        WARN ONCE, layer.warnings, "unknown tags";
+        "the layer {layer:?} does not cache a response with more than {MAX_TAGS} tags, or with an open quote in `Cache-Groups`, \
+         because a purge could miss it: give a long list one tag instead of one for each item"
+    );
 }
 
 /// Warns if a response has tags to purge, although the layer applies them only after a write.

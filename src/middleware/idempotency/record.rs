@@ -45,7 +45,8 @@ pub(super) fn decode<B: Body<Data = Bytes>>(record: &Bytes) -> Option<Response<R
 }
 
 fn lines(headers: &HeaderMap) -> Lines<'_> {
-    let kept = headers.iter().filter(|(name, _)| !is_of_connection(name, headers));
+    let is_of_connection = is_of_connection(headers);
+    let kept = headers.iter().filter(|(name, _)| !is_of_connection(name));
     kept.map(|(name, line)| (name.as_str(), line.as_bytes())).collect()
 }
 

@@ -178,10 +178,9 @@ impl GrpcSingleflightLayer {
     ///
     /// If a path is not in a form that [`methods`](Self::methods) accepts.
     pub fn writes(self, methods: impl Strings) -> Self {
-        methods.into_iter().fold(self, |layer, path| {
-            let method = layer.pattern("writes", Role::ListedWrite, path.as_ref());
-            layer.set(|config| Arc::make_mut(&mut config.invalidation.rules).add_write(&method))
-        })
+        let pattern = |path| self.pattern("writes", Role::ListedWrite, AsRef::as_ref(&path));
+        let methods: Vec<_> = methods.into_iter().map(pattern).collect();
+        self.set(|config| Arc::make_mut(&mut config.invalidation.rules).add_writes(methods))
     }
 
     /// Adds a rule: a call of the method `write` invalidates all cached replies of the methods in `reads`, on all replicas.

@@ -25,10 +25,12 @@ pub(crate) fn route_name(head: &Parts, semantics: ResponseSemantics) -> (Cow<'_,
     whole_route(head).map_or_else(|| (pattern_of(path).into(), false), |route| (route.into(), true))
 }
 
+/// A client chooses the path, so only one that a `.proto` file could define becomes a name.
 fn is_method(head: &Parts, semantics: ResponseSemantics) -> bool {
-    matches!(semantics, ResponseSemantics::Grpc(_))
-        && is_grpc(&head.headers)
-        && original(head).path().len() <= MAX_METHOD
+    let is_plain = |path: &str| {
+        path.len() <= MAX_METHOD && path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
+    };
+    matches!(semantics, ResponseSemantics::Grpc(_)) && is_grpc(&head.headers) && is_plain(original(head).path())
 }
 
 /// The route of a request whose head is gone by the time that a warning needs its [name](route_name). Making one allocates nothing.
@@ -108,6 +110,16 @@ fn pattern_of(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_plain_grpc_path_is_a_name() {
+        for (path, name) in [("/shop.Prices/Get_2", "/shop.Prices/Get_2"), ("/a/b\"}\\\u{85}", "/a/{id}")] {
+            let request = http::Request::post(path).header("content-type", "application/grpc").body(()).unwrap();
+            let (head, semantics) = (request.into_parts().0, ResponseSemantics::Grpc(Default::default()));
+            assert_eq!(route_name(&head, semantics).0, name);
+            assert_eq!(KeptRoute::of(&head, semantics).name(), name);
+        }
+    }
 
     #[test]
     fn pattern_contains_no_id() {

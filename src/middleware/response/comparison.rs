@@ -1,5 +1,7 @@
 //! The parts in which two responses must be equal for a client not to notice which one it receives.
 
+use std::collections::BTreeSet;
+
 use http::{HeaderMap, HeaderName, StatusCode, header::SET_COOKIE};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -47,9 +49,11 @@ impl Comparable<'_> {
 
     fn visit(&self, mut visit: impl FnMut(&str, &[u8])) {
         let trailers = self.body.and_then(|(_, trailers)| trailers);
+        let excluded = BTreeSet::from_iter(self.excluded.iter().map(HeaderName::as_str));
         for headers in [self.headers].into_iter().chain(trailers) {
+            let must_not_copy = must_not_copy(headers);
             for (name, line) in headers {
-                if is_relevant(name, headers) && !self.excluded.contains(name) {
+                if is_relevant(name, must_not_copy(name)) && !excluded.contains(name.as_str()) {
                     visit(name.as_str(), line.as_bytes());
                 }
             }
@@ -65,10 +69,10 @@ impl Comparable<'_> {
 /// Returns whether a client would notice if it received this header from the response to another request.
 ///
 /// Times and lifetimes always differ, and the length follows from the body. A client that does not receive its cookie notices that.
-fn is_relevant(name: &HeaderName, headers: &HeaderMap) -> bool {
+fn is_relevant(name: &HeaderName, must_not_copy: bool) -> bool {
     let text = name.as_str();
     let is_time = matches!(text, "age" | "cache-control" | "date" | "expires" | "last-modified" | "x-runtime")
         || ["-duration", "-latency", "-time"].iter().any(|ending| text.ends_with(ending));
     let is_incidental = is_time || matches!(text, "cache-status" | "content-length" | "x-cache");
-    *name == SET_COOKIE || !is_incidental && !must_not_copy(name, headers)
+    *name == SET_COOKIE || !is_incidental && !must_not_copy
 }

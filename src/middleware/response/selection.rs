@@ -41,12 +41,9 @@ impl Selection {
         let Vary::On(mut names) = Vary::of(response) else {
             unreachable!("a response that varies on everything is not shared")
         };
-        for name in renewed.into_iter().flat_map(|selection| selection.names.iter()) {
-            if !names.contains(name) {
-                names.push(name.clone());
-            }
-        }
+        names.extend(renewed.into_iter().flat_map(|selection| selection.names.iter().cloned()));
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        names.dedup();
         (!names.is_empty()).then(|| Self::of(names.into(), request))
     }
 

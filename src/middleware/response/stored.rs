@@ -326,9 +326,11 @@ impl ResponseCodec {
             return Err("the stored response is for one client only".into());
         }
         let selection = head.selection.map(Selection::decode).transpose()?;
-        let selecting = selection.iter().flat_map(|selection| selection.names.iter()).collect::<Vec<_>>();
+        let mut selecting: Vec<_> =
+            selection.iter().flat_map(|selection| selection.names.iter().map(HeaderName::as_str)).collect();
+        selecting.sort_unstable();
         let Vary::On(names) = Vary::of(&headers) else { unreachable!("such a response must not be shared") };
-        if !names.iter().all(|name| selecting.contains(&name)) {
+        if !names.iter().all(|name| selecting.binary_search(&name.as_str()).is_ok()) {
             return Err("the stored response lacks the values of a header in its `Vary`".into());
         }
         let [age, lifetime, stale_while_revalidate, stale_if_error] = head.times_ms.map(Duration::from_millis);

@@ -326,10 +326,13 @@ async fn variants_have_their_own_tags() {
 /// Fails if a response is cached although a purge could miss it.
 #[tokio::test(start_paused = true)]
 async fn response_with_unknown_tags_is_not_cached() {
+    let log = Log::install();
     let tags = |count: usize| (0..count).map(|tag| format!("\"{tag}\"")).collect::<Vec<_>>().join(", ");
     for (groups, is_cached) in [(tags(500), true), (tags(501), false), ("\"a".to_owned(), false)] {
         let fleet = caching(|layer| layer, move |_, call| with("cache-groups", &groups, call));
         assert_eq!(read(&fleet, &[URI]).await, if is_cached { 1 } else { 2 });
+        let is_named = log.take().iter().any(|line| line.contains("WARN") && line.contains("more than 500 tags"));
+        assert_eq!(is_named, !is_cached);
     }
 }
 
