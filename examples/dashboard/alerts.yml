@@ -43,12 +43,12 @@ groups:
         annotations:
           summary: "{{ $value }} invalidations of {{ $labels.instance }} have not reached Redis"
           description: >-
-            Other replicas can serve outdated responses until they arrive. They are lost if this replica stops first, so restore
-            its access to Redis before you deploy, or call purge_all afterwards.
+            Other replicas can serve outdated responses until they arrive. Restore this replica's access to Redis before you
+            deploy, or its exit costs a purge.
 
       # Fires for 15 minutes if a replica is gone for 90 s, which is more than one failed scrape at any usual interval, or
       # if its gauge fell between the same two scrapes in which a restart reset its counters.
-      # It cannot see invalidations that fail after the last scrape, so also alert on the log line "`drain` has given up".
+      # It cannot see invalidations that fail after the last scrape. The log line "`drain` has given up" reports those.
       - alert: SingleflightInvalidationsLost
         expr: |
           sum by (instance) (
