@@ -22,7 +22,7 @@ use super::{
     metrics::{Series, describe},
     outages::Outages,
 };
-use crate::{bounded::Throttle, protocol::writers::SILENCE, sync::lock};
+use crate::{bounded::Throttle, sync::lock};
 
 /// The time between two checks if replicas share results again.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -259,11 +259,11 @@ impl NearMonitor {
 }
 
 /// Reports the purge for writers that have fallen silent.
-pub(crate) fn lost_writers(processes: usize, is_everything: bool) {
+pub(crate) fn lost_writers(processes: usize, silence: Duration, is_everything: bool) {
     let purge = if is_everything { "purged the whole cache" } else { "expired the responses of their layers" };
     log!(
         WARN,
-        "processes that had written have not reached redis for {SILENCE:?} ({processes} in all), so their invalidations may be lost, \
+        "processes that had written have not reached redis for {silence:?} ({processes} in all), so their invalidations may be lost, \
          and this replica has {purge}: call `drain` before a process exits, which avoids this"
     );
 }

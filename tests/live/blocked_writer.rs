@@ -15,7 +15,7 @@ async fn blocked_runtime_keeps_its_entry_without_a_ttl() {
     let redis = patient(APP).connect(&server.url()).await.unwrap();
     let group = group(redis.clone());
     group.write("key", ready(Ok::<_, Infallible>(()))).await.unwrap();
-    let list = format!("sf2:app:{{{APP}}}:w");
+    let list = format!("sf2:{APP}:{{{APP}}}:w");
     let entries = || server.ask::<Vec<(Vec<u8>, f64)>>(&["ZRANGEBYSCORE", &list, "1", "+inf", "WITHSCORES"]);
     until(1, async || entries().len()).await;
     assert_eq!(server.ask::<i64>(&["TTL", &list]), -1, "no `volatile-*` policy may evict it");

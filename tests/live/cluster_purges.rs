@@ -1,6 +1,6 @@
 //! The list of purges on a cluster: how hits read it, and through which nodes a replica hears of writes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use tower_singleflight::{Group, backend::redis::RedisBuilder, group::Source};
 
@@ -123,7 +123,7 @@ async fn hit_after_a_purge_shares_no_earlier_read_of_the_head() {
 #[tokio::test]
 async fn replica_listens_where_the_list_is() {
     let mut cluster = start(3, 1).await;
-    let reader = connect(&cluster, patient(APP).near_cache(1 << 20)).await;
+    let reader = connect(&cluster, patient(APP).near_cache(1 << 20).near_cache_lag(Duration::ZERO)).await;
     let assert_listens = async |cluster: &Cluster, first: usize, expected: [u64; 3]| {
         for channel in ["all", "near"] {
             until(expected.to_vec(), async || listeners(&cluster.servers[first..first + 3], channel).await).await;
@@ -219,7 +219,7 @@ async fn purge_of_everything_arrives_through_every_node() {
 async fn invalidation_is_published_to_the_near_caches_on_its_own_node() {
     let cluster = start(2, 0).await;
     let writer = connect(&cluster, patient(APP)).await;
-    let (_proxies, _reader) = proxied(&cluster, patient(APP).near_cache(1 << 20)).await;
+    let (_proxies, _reader) = proxied(&cluster, patient(APP).near_cache(1 << 20).near_cache_lag(Duration::ZERO)).await;
     let node = &cluster.servers[1];
     let [channel]: [String; 1] = node.run(&["PUBSUB", "CHANNELS", "*:near*"]).await;
     let mut connection = redis::Client::open(node.url()).unwrap().get_connection().unwrap();

@@ -1,6 +1,6 @@
 //! Copies of results in the memory of a replica: on a cluster, and with restricted permissions.
 
-use std::{convert::Infallible, slice};
+use std::{convert::Infallible, slice, time::Duration};
 
 use tower_singleflight::Group;
 
@@ -15,7 +15,7 @@ use crate::support::{
 };
 
 async fn replica(url: &str) -> Group<String> {
-    let redis = patient(APP).near_cache(1 << 20).connect(url).await.unwrap();
+    let redis = patient(APP).near_cache(1 << 20).near_cache_lag(Duration::ZERO).connect(url).await.unwrap();
     Group::new(redis, "near").ttl(LONG).tags(|value: &String| [value.clone()])
 }
 

@@ -141,7 +141,9 @@ async fn read_on_another_replica_misses_writes_without_a_lag() {
     let server = Server::start();
     let proxy = Proxy::start(server.port()).await;
     let row = Arc::default();
-    let replica = async |url: String| Replica::new(patient(APP).near_cache(1 << 20).connect(&url).await.unwrap(), &row);
+    let replica = async |url: String| {
+        Replica::new(patient(APP).near_cache(1 << 20).near_cache_lag(Duration::ZERO).connect(&url).await.unwrap(), &row)
+    };
     let [writer, reader] = [replica(server.url()).await, replica(proxy.url()).await];
 
     for write in WRITES {

@@ -53,7 +53,10 @@ async fn near_cache_trusts_no_copy_after_a_suspension() {
     proxy.hold_subscriptions(true);
     writer.invalidate("key").await.unwrap();
     pause();
-    thread::sleep(Duration::from_millis(500));
+    let asleep = std::time::Instant::now();
+    while asleep.elapsed() < Duration::from_millis(500) {
+        thread::park_timeout(PATIENCE / 1000);
+    }
     resume();
     assert_eq!(reader.get("key").await.unwrap(), None);
 }

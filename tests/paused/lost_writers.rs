@@ -102,6 +102,10 @@ impl Replica {
     }
 }
 
+fn has_list(server: &Server) -> bool {
+    server.keys().contains(&format!("sf2:{APP}:{{{APP}}}:w"))
+}
+
 fn purges(log: &Log) -> Vec<String> {
     log.take().into_iter().filter(|line| line.contains("have not reached redis for 15s")).collect()
 }
@@ -131,6 +135,7 @@ async fn silent_writer_causes_one_purge_of_its_layer() {
     let [reader, writer] = after_write(&server, write_page).await;
     assert_eq!(reader.versions().await, [1; 3]);
 
+    assert!(has_list(&server));
     writer.proxy.hang(true);
     let start = Instant::now();
     writer.send("PUT", "/shop/1").await;
@@ -144,7 +149,7 @@ async fn silent_writer_causes_one_purge_of_its_layer() {
     sleep(3 * MINUTE).await;
     let [line] = purges(&log).try_into().unwrap();
     assert!(line.contains("WARN") && line.contains("`drain`") && line.contains("their layers"), "{line}");
-    assert!(!server.keys().contains(&format!("sf2:app:{{{APP}}}:w")));
+    assert!(!has_list(&server));
 }
 
 /// Fails if the purge for a layer is hard, so that every reader waits for the database.
@@ -219,7 +224,7 @@ async fn reads_invalidations_and_purges_register_nothing() {
         job.rows.purge_tag("tag").await.unwrap();
     })
     .await;
-    assert!(!server.keys().contains(&format!("sf2:app:{{{APP}}}:w")));
+    assert!(!has_list(&server));
 
     job.die();
     assert_eq!(reader.versions_after_lost_write(MINUTE).await, [0; 3]);

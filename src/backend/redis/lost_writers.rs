@@ -52,7 +52,7 @@ async fn purge_when_due(store: &Arc<PurgeStore>, roster: &Roster) {
         }
         roster.purged_up_to.store(cutoff, Ordering::Relaxed);
         count_purge(if is_everything { "all" } else { "tag" });
-        lost_writers(processes, is_everything);
+        lost_writers(processes, SILENCE, is_everything);
     }
 }
 

@@ -97,6 +97,8 @@ async fn main() -> Result<(), BoxError> {
         .command_timeout(PATIENCE)
         .transfer_timeout(PATIENCE)
         .near_cache(if has_flag("--near-cache") { 16 << 20 } else { 0 })
+        // A cluster has near hits only without a lag.
+        .near_cache_lag(Duration::ZERO)
         .connect(url)
         .await?;
     let replica = Arc::new(Replica {

@@ -12,7 +12,7 @@ use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{Identity, backend::Memory};
 
-use super::{finding, findings, read, shadow};
+use super::{finding, findings, outwait_races, read, shadow};
 use crate::http::support::{Calls, URI, app, call_number, get, get_with, head, request, secs, send_all, texts};
 
 fn line<'r>(request: &'r Request, name: &str) -> &'r str {
@@ -158,11 +158,13 @@ async fn log_has_a_summary_and_one_warning_per_minute() {
     for _ in 0..50 {
         read(&app, get(URI)).await;
     }
+    outwait_races().await;
     log.assert(&[&["WARN", "route \"/report\"", "no request header or cookie differed", "Cache-Control: private"]]);
 
     sleep(secs(15)).await;
     log.assert(&[&["INFO", "would be 98.0 % for 50 requests", "1 miss", "49 over time"]]);
     read(&app, get(URI)).await;
+    outwait_races().await;
     log.assert(&[&["WARN"]]);
 }
 
@@ -180,6 +182,7 @@ async fn mismatch_is_named_beyond_the_limits_of_routes_and_names() {
         let cookies: Vec<_> = (0..40).map(|name| format!("c{name}={value}")).collect();
         read(&app, get_with("http://a.test/account", "cookie", &cookies.join("; "))).await;
     }
+    outwait_races().await;
     log.assert(&[&["WARN", "route \"/account\"", "and 8 more"]]);
 }
 

@@ -34,8 +34,14 @@ pub(crate) async fn page_data(memory: &Memory) -> Value {
     serde_json::from_str(&text(send(&page, get("/?data")).await).await).unwrap()
 }
 
+/// A mismatch is reported once no invalidation has followed it, after twice the time of the handler.
+async fn outwait_races() {
+    sleep(secs(2)).await;
+}
+
 /// Returns the rows of the live page about shadow mode.
 async fn findings(memory: &Memory) -> Vec<Value> {
+    outwait_races().await;
     page_data(memory).await["shadow"].as_array().unwrap().clone()
 }
 

@@ -259,10 +259,12 @@ async fn job_without_a_setting_waits_for_the_longest_lag_of_the_live_readers() {
     waits_once(writer.purge_tag("tag")).await.unwrap();
     waits_once(rows(job(&server, MOMENT).await).invalidate(1)).await.unwrap();
 
+    let ttl = async || server.run::<i64>(&["PTTL", &format!("sf2:{APP}:{{{APP}}}:l")]).await;
+    assert_eq!(ttl().await, -1, "no `volatile-*` policy may evict the lags");
     drop((patient, by_default));
     sleep(2 * STREAM).await;
     takes(..MOMENT, writer.invalidate(1)).await.unwrap();
-    assert!(!server.run::<bool>(&["EXISTS", &format!("sf2:app:{{{APP}}}:l")]).await);
+    assert_eq!(ttl().await, -2);
 }
 
 /// Fails if a reader that has given up the lag makes writers wait.

@@ -55,10 +55,10 @@ impl Redis {
         }
     }
 
-    /// Names the keys that would stay for ever. Only the two for purges may.
+    /// Names the keys that would stay for ever. Only those for purges may, and those of the writers and readers that still run.
     pub fn leftovers(&self) -> Vec<String> {
         let keys = self.server.keys_without_expiry();
-        let is_for_purges = |key: &String| key.ends_with("}:p") || key.ends_with("}:q");
-        keys.into_iter().filter(|key| !is_for_purges(key)).map(|key| format!("the key {key} in Redis")).collect()
+        let may_stay = |key: &String| ["}:p", "}:q", "}:w", "}:l"].iter().any(|end| key.ends_with(end));
+        keys.into_iter().filter(|key| !may_stay(key)).map(|key| format!("the key {key} in Redis")).collect()
     }
 }

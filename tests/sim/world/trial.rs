@@ -79,7 +79,7 @@ pub fn main(seed: u64, features: Features) {
     let log = log::take();
     let without = run(&scenario, &visits, Stack::WithoutLayer);
 
-    let evidence = Evidence::new(&scenario, &visits, &with, &without);
+    let evidence = Evidence::new(&scenario, &visits, &with, &without).with_purges(&log);
     let describe =
         |violation: Violation| (violation.symptom, (violation.text.clone(), timeline(&evidence, &log, &violation)));
     let mut digest = DefaultHasher::new();

@@ -5,12 +5,13 @@ use std::{
     ops::Range,
 };
 
-use super::{BUDGET, Evidence, Excuse, excuse::when};
+use super::{BUDGET, Evidence, Excuse, excuse::when, never_silent::LOST_WRITERS};
 use crate::{
     clock::Ms,
     feature::Feature::*,
     history::{Execution, FOREVER, Finish},
     ladder::{self, Target},
+    log::Line,
     page::Page,
     traffic::{Action, Commit},
 };
@@ -63,6 +64,20 @@ fn starts_of_series(mut doubts: Vec<Ms>) -> BTreeSet<Ms> {
 }
 
 impl Evidence<'_> {
+    /// Adds the purges for writers that have disappeared. The check of the log finds those without a cause.
+    pub fn with_purges(mut self, log: &[Line]) -> Self {
+        for line in log.iter().filter(|line| line.text.contains(LOST_WRITERS)) {
+            self.invalidations.push(Invalidation {
+                process: line.process,
+                span: line.at - self.round_trips()..line.at,
+                targets: vec![Target::Everything],
+                window: self.scenario.settle,
+                repeats: None,
+            });
+        }
+        self
+    }
+
     /// Returns the invalidations that concern a page.
     pub(super) fn invalidations(&self, page: Page) -> impl Iterator<Item = &Invalidation> + Clone {
         self.invalidations.iter().filter(move |invalidation| invalidation.covers(page))

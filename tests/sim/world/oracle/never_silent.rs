@@ -44,10 +44,17 @@ enum Cause {
     LimitWillNotHold,
     UniqueKeys,
     Private,
+    LostWriter,
 }
 
+/// The time after which a silent writer counts as gone, less that between two of its probes.
+const SILENCE: Ms = 14_000;
+
+pub(super) const LOST_WRITERS: &str = "processes that had written have not reached redis";
+
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 23] = [
+const PHRASES: [(&str, Cause); 24] = [
+    (LOST_WRITERS, Cause::LostWriter),
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
     ("redis does not hand out the permits", Cause::NoRedis),
@@ -209,6 +216,11 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
                 && saves_little(evidence, process, at)
         }
         Cause::Private => scenario.has(PrivatePages) && saves_little(evidence, process, at),
+        Cause::LostWriter => evidence.writes.iter().any(|write| {
+            let mut outages = evidence.outages(write.process, write.start..at);
+            evidence.death(write.process) < at.saturating_sub(SILENCE)
+                || outages.any(|it| it.process.is_some() && length(&it.span) + CATCH_UP >= SILENCE)
+        }),
         Cause::DiskFails => scenario.has(NoDisk),
         Cause::LacksRules => {
             scenario.has(DefaultReach)
