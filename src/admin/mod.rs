@@ -47,9 +47,11 @@
 //! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge everything. Put
 //! it behind your own authentication, as in the example above.
 //!
-//! The purge of a path reaches every host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. A layer
-//! that does not track the path purges the exact URI for the hosts that this replica knows, and the page names them. A path has at
-//! most 8 kB. To purge everything, confirm with the application name. Locks and the results of strict jobs are kept. A purge that
+//! The purge of a path reaches every host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. Under
+//! [`own_uri`](crate::Invalidation::own_uri), a path that no rule targets is purged only for the entered query and the hosts that this
+//! replica knows, and the page names them. Patterns and paths over 8 kB are refused.
+//!
+//! To purge everything, confirm with the application name. Locks and the results of strict jobs are kept. A purge that
 //! cannot reach Redis is shown as pending, and is retried in the background. Cross-site requests cannot purge.
 //!
 //! A replica that has not answered for 3 s is shown as missing for five minutes, and its counts stay in the totals meanwhile.

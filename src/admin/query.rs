@@ -6,7 +6,7 @@ use http::{
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use crate::middleware::{PageAddress, decoded, host_of};
+use crate::middleware::{PageAddress, decoded, host_of, is_one_path};
 
 /// The ASCII characters that a browser encodes in a query, and in a path.
 const ENCODED_IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
@@ -30,7 +30,12 @@ pub(super) fn page_address(action: &str, uri: &Uri, headers: &HeaderMap) -> Resu
     if path.len() > MAX_PATH {
         return Err("the path has more than 8 kB");
     }
+    let has_braces = path.split(['?', '#']).next().is_some_and(|path| path.contains('{'));
     let path = PathAndQuery::try_from(encoded(&path)).map_err(|_| "the path is not valid")?;
+    // The purge of a pattern can empty the whole cache, for which the operator must enter the name of the application.
+    if action == "purge" && (has_braces || !is_one_path(path.path())) {
+        return Err("this looks like a pattern: enter one path, and percent-encode a literal `{`, `*` or `:`");
+    }
     let host = parameter(query, "host").filter(|host| !host.is_empty());
     let host = host.map(Authority::try_from).transpose().map_err(|_| "the host is not valid")?;
     if host.as_ref().is_some_and(|host| host.as_str().contains('@')) {

@@ -107,14 +107,15 @@ pub use self::{
     strings::Strings,
     warm_up::{NotCached, WarmUp},
 };
+#[cfg(feature = "admin")]
+pub(crate) use self::{
+    config::rule_pattern::is_one_path,
+    layer::inspect::PageAddress,
+    request::{query::decoded, target::host_of},
+};
 pub(crate) use self::{
     config::verify::VerifiedShare,
     extensions::is_type_name,
     layer::grpc::{is_method_pattern, is_shareable_code},
     request::{identity::cookies::is_name as is_cookie_name, pattern::is_valid as is_path_pattern},
-};
-#[cfg(feature = "admin")]
-pub(crate) use self::{
-    layer::inspect::PageAddress,
-    request::{query::decoded, target::host_of},
 };

@@ -208,10 +208,12 @@ async fn page_names_the_hosts_of_a_layer_that_tracks_no_paths() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn page_refuses_blank_and_oversized_targets() {
+async fn page_refuses_patterns_and_blank_or_oversized_targets() {
     let [replica, _] = fleet(&Calls::default());
     let long = format!("purge={}", "/files".repeat(10_000));
-    for (query, cause) in [("purge=", "slash"), ("purge=%20", "slash"), ("purge&tag=%20", "blank"), (&long, "8 kB")] {
+    let patterns = ["purge=/p/%7Bid%7D", "purge=/p/1*", "purge=/p/:id"].map(|query| (query, "pattern"));
+    let others = [("purge=", "slash"), ("purge=%20", "slash"), ("purge&tag=%20", "blank"), (&long, "8 kB")];
+    for (query, cause) in others.into_iter().chain(patterns) {
         let headers = [("host", "a.test"), ("x-singleflight-page", "purge")];
         let response = send(&replica.page, request("POST", &format!("/status/page?{query}"), &headers, "")).await;
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);

@@ -3,7 +3,7 @@
 pub(super) mod family;
 pub(super) mod invalidation;
 pub(super) mod rule;
-mod rule_pattern;
+pub(super) mod rule_pattern;
 pub(super) mod rules;
 pub(super) mod scope;
 pub(super) mod survey;

@@ -15,6 +15,12 @@ pub(crate) struct RulePattern {
     trimmed: Option<RoutePattern>,
 }
 
+/// Returns whether a text can only mean one path, and is no pattern of any router.
+#[cfg(feature = "admin")]
+pub(crate) fn is_one_path(text: &str) -> bool {
+    RulePattern::of_route(text).is_ok_and(|pattern| pattern.written.names().next().is_none())
+}
+
 impl RulePattern {
     /// Returns what is wrong with the route, as the rest of a sentence about it, unless it has axum's syntax.
     pub(super) fn of_route(route: &str) -> Result<Self, &'static str> {

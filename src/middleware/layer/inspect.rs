@@ -293,6 +293,7 @@ fn why_missing(context: &Context, page: &PageAddress) -> String {
     if cache.ttl.is_zero() && cache.stale_while_revalidate.is_zero() && cache.http.is_none() && cache.share.is_none() {
         return "This layer has no TTL: only requests that wait at the same time share a response.".to_owned();
     }
-    "This replica knows no cached response. Those for single users are known only to the replica that stored them."
+    "This replica knows no cached response. For a host that only other replicas serve, enter the whole URL. Responses for single \
+     users are known only to the replica that stored them."
         .to_owned()
 }
