@@ -103,9 +103,9 @@ impl<T> Table<T> {
         Self { waiters, detached, refreshing, invalidated: Some(Recent::default()), ..Self::default() }
     }
 
-    pub(super) fn note_invalidation(&self, key: &Key) {
+    pub(super) fn note_invalidation(&self, key: &Key, now: tokio::time::Instant) {
         if let Some(invalidated) = &self.invalidated {
-            invalidated.lock().insert(key.primary().digest(), tokio::time::Instant::now());
+            invalidated.lock().insert(key.primary().digest(), now);
         }
     }
 

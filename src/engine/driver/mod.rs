@@ -306,7 +306,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             Event::Store(StoreEvent::Notified(notice)) => {
                 worker.note_notice(&notice);
                 if matches!(notice, Notice::Invalidated) {
-                    flight.table.note_invalidation(&flight.key);
+                    flight.table.note_invalidation(&flight.key, Instant::now());
                 }
                 if matches!(notice, Notice::Retry | Notice::Invalidated) && flight.state().suspects_queue(flight.now())
                 {
