@@ -269,15 +269,17 @@ async fn writer_that_exits_during_an_outage_is_noticed_after_it() {
     let server = Server::start();
     let [reader, writer] = after_write(&server, write_page).await;
     assert_eq!(reader.versions().await, [1; 3]);
-    let (database, snapshot) = (reader.database.clone(), server.snapshot());
+    let database = reader.database.clone();
 
-    server.kill();
+    server.pause();
+    writer.proxy.hang(true);
     writer.send("PUT", "/shop/1").await;
     [reader, writer].into_iter().for_each(Replica::die);
     sleep(MINUTE).await;
-    server.restart_from(snapshot);
+    server.resume();
 
     let successor = Replica::start(&server, &database).await;
+    assert_eq!(successor.send("GET", "/shop/1").await, 1, "the invalidation is lost");
     sleep(SILENCE + 2 * SECOND).await;
     assert_eq!(successor.send("GET", "/shop/1").await, 2);
 }
