@@ -56,10 +56,10 @@
 //!
 //! A replica that has not answered for 3 s is shown as missing for five minutes, and its counts stay in the totals meanwhile.
 //!
-//! The page is a tower service on a single path, so it also works in tonic or hyper. Each replica with the `admin`
-//! feature appears under its host name or `HOSTNAME`, with its process id if that name is shared. It
-//! remembers up to 2048 paths per layer, without query strings.
-//! Only while the page is open, replicas send reports of a few kilobytes through Redis, at most twice a second.
+//! The page is a tower service on a single path, so it also works in tonic or hyper. Each replica with the `admin` feature
+//! appears under its host name or `HOSTNAME`, with its process id if that name is shared. It remembers up to 2048 paths per
+//! layer, without query strings. Only while the page is open, replicas send reports of a few kilobytes through Redis, at most
+//! twice a second.
 
 mod overview;
 mod page;
