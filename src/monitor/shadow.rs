@@ -56,16 +56,18 @@ struct Route {
     warnings: Throttle,
 }
 
-/// The differences that writes can excuse after many agreements, and before the first.
+/// The new results that writes can excuse after many agreements, and before the first.
 const MAX_CREDIT: i32 = 10_000;
-const MAX_DEBT: i32 = 100;
+const MAX_DEBT: i32 = 5;
 
 #[derive(Default)]
 struct Findings {
     requests: u64,
     comparisons: u64,
-    /// The agreements, less the differences that were examined for a race, up to [`MAX_CREDIT`].
+    /// The agreements, less the new results that were examined for a race, up to [`MAX_CREDIT`].
     credit: i32,
+    /// The digest of the last of those.
+    last_examined: u64,
     executions: BTreeMap<&'static str, (u64, Series)>,
     concurrent: u64,
     over_time: u64,
@@ -208,11 +210,13 @@ impl ShadowRoute {
         findings.credit = MAX_CREDIT.min(findings.credit + 1);
     }
 
-    /// Returns whether a write may excuse a difference. Frequent writes must not hide that most responses of a route differ.
-    pub(crate) fn may_be_race(&self) -> bool {
+    /// Returns whether a write may excuse a result with this digest. Writes must not hide that most results of a route differ, as
+    /// those of a login form do. All requests that race with one write have the same result, so that counts once.
+    pub(crate) fn may_be_race(&self, digest: u64) -> bool {
         let mut findings = self.findings();
         let has_credit = findings.credit > -MAX_DEBT;
-        findings.credit -= i32::from(has_credit);
+        let is_new = std::mem::replace(&mut findings.last_examined, digest) != digest;
+        findings.credit -= i32::from(has_credit && is_new);
         has_credit
     }
 

@@ -72,6 +72,14 @@ pub async fn observe(replica: &Replica, call: &Command) -> Finding {
     }
 }
 
+/// Executes a call, and waits for its mismatch, which is reported once no invalidation has followed it.
+async fn assert_differs(replica: &Replica, call: &Command) {
+    let mismatches = async || replica.counts(["singleflight_shadow_mismatches_total"]).await[0];
+    let before = mismatches().await;
+    observe(replica, call).await;
+    until(before + 1, mismatches).await;
+}
+
 pub async fn write(replica: &Replica) {
     for call in calls("first") {
         assert_eq!(observe(replica, &call).await, Finding::NoFingerprint, "{call:?}");
@@ -84,7 +92,7 @@ pub async fn assert_open(replica: &Replica) {
         assert_eq!(observe(replica, &call).await, Finding::Equal, "{call:?}");
     }
     for call in &calls("second")[..6] {
-        assert_eq!(observe(replica, call).await, Finding::Different, "{call:?}");
+        assert_differs(replica, call).await;
     }
 
     assert_eq!(replica.request(&get("/shadow/body", &[]), &page(&[], "on")).await.outcome, "led");
@@ -103,5 +111,5 @@ pub async fn write_json(replica: &Replica) {
 /// Fails if the digest that ignores the order of an object's members changes.
 pub async fn assert_json_opens(replica: &Replica) {
     assert_eq!(observe(replica, &json_call(r#"{"b":[2,{"d":"4","c":3}],"a":1}"#)).await, Finding::Equal);
-    assert_eq!(observe(replica, &json_call(r#"{"b":[{"d":"4","c":3},2],"a":1}"#)).await, Finding::Different);
+    assert_differs(replica, &json_call(r#"{"b":[{"d":"4","c":3},2],"a":1}"#)).await;
 }

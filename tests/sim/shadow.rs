@@ -50,10 +50,8 @@ impl AddAssign for Tally {
 }
 
 impl Tally {
-    pub fn assert_enough_comparisons(&self, plan: &Plan) {
-        // Writes excuse the first differences of a personal response.
-        let tenths = if plan.is_personal { 8 } else { 9 };
-        assert!(self.shared > REQUESTS / 10 && 10 * self.comparisons >= tenths * self.shared, "{self:?}");
+    pub fn assert_enough_comparisons(&self, _: &Plan) {
+        assert!(self.shared > REQUESTS / 10 && 10 * self.comparisons >= 9 * self.shared, "{self:?}");
     }
 }
 

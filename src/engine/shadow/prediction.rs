@@ -255,7 +255,7 @@ impl Shadow {
             Source::Hit { age } | Source::Stale { age } if !is_concurrent => self.window_of_change(execution, age),
             _ => None,
         };
-        if trial.route.may_be_race() && Box::pin(self.races.explain(trial, end, key, (shared, source))).await {
+        if trial.route.may_be_race(digest) && Box::pin(self.races.explain(trial, end, key, (shared, source))).await {
             return None;
         }
         let result = own.differences(shared);
