@@ -7,7 +7,7 @@ use crate::{
     observe::until,
     process::Replica,
     samples::{page, request},
-    shadow::{Finding, observe},
+    shadow::{Finding, assert_differs, observe},
 };
 
 /// A fingerprint contains the names of the request's headers, so this name identifies its record.
@@ -34,7 +34,7 @@ pub async fn write(replica: &Replica, server: &Server) {
 /// Fails if a mismatch does not name the writes in the journal, or if a further route displaces them from its index.
 pub async fn assert_open(replica: &Replica, server: &Server) {
     add(replica, server, "DELETE", "/comments/7", "DELETE /comments/{id}").await;
-    assert_eq!(observe(replica, &read("second")).await, Finding::Different);
+    assert_differs(replica, &read("second")).await;
 
     let named = async || replica.ask::<Option<Vec<String>>>(Command::WritesBeforeMismatch).await;
     until(true, async || named().await.is_some()).await;

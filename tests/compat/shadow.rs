@@ -73,7 +73,7 @@ pub async fn observe(replica: &Replica, call: &Command) -> Finding {
 }
 
 /// Executes a call, and waits for its mismatch, which is reported once no invalidation has followed it.
-async fn assert_differs(replica: &Replica, call: &Command) {
+pub async fn assert_differs(replica: &Replica, call: &Command) {
     let mismatches = async || replica.counts(["singleflight_shadow_mismatches_total"]).await[0];
     let before = mismatches().await;
     observe(replica, call).await;
