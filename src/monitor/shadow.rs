@@ -201,8 +201,7 @@ impl ShadowRoute {
         self.execution(reason, now);
     }
 
-    /// Counts a result that was compared with the one that its request would have received.
-    /// Counts a comparison without a difference.
+    /// Counts a result that equals the one that its request would have received.
     pub(crate) fn agreement(&self, now: Instant) {
         self.0.comparisons.frequent_counter(now).increment(1);
         let mut findings = self.findings();

@@ -3,8 +3,10 @@
 //! These are the rules for any shared cache. [`shareable`](super::shareable) and [`vary`](super::vary) contain the
 //! other conditions for reusing a response.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 use http::{
     HeaderMap, HeaderName, Method,

@@ -5,12 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use support::{Server, example::without_package, matrix::is_whole_matrix, until};
 use tokio::process::Child;
 
 #[tokio::test]
 async fn readme_example_runs_from_the_package() {
-    assert_replicas_share(outside("package").as_ref()).await;
+    let program = outside("package");
+    assert_replicas_share(program.as_ref()).await;
+    assert_sigterm_costs_nothing(program.as_ref()).await;
 }
 
 /// The commit has the same sources as the package, so only the whole matrix compiles them again.
@@ -50,8 +53,27 @@ async fn assert_replicas_share(program: &Path) {
     .await;
 }
 
+/// Fails if SIGTERM cuts off a request, or leaves a replica that has written in the list of writers, so that others would purge.
+async fn assert_sigterm_costs_nothing(program: &Path) {
+    let directory = tempfile::tempdir().unwrap();
+    let redis = Server::start_with(&[]);
+    let mut replica = Replica::start(program, &redis, directory.path().join("output")).await;
+    let is_registered = async || redis.run::<bool>(&["EXISTS", "sf2:shop:{shop}:w"]).await;
+    reqwest::Client::new().put(replica.url(1)).send().await.unwrap();
+    until(true, is_registered).await;
+
+    let terminate = async {
+        until(true, async || replica.output().contains("querying product 1")).await;
+        let pid = Pid::from_raw(replica.process.id().unwrap().try_into().unwrap());
+        kill_process(pid.unwrap(), Signal::TERM).unwrap();
+    };
+    assert_eq!(tokio::join!(replica.product(1), terminate).0, "product 1\n");
+    assert!(replica.process.wait().await.unwrap().success());
+    until(false, is_registered).await;
+}
+
 struct Replica {
-    _process: Child,
+    process: Child,
     output: PathBuf,
 }
 
@@ -60,7 +82,7 @@ impl Replica {
         let mut command = tokio::process::Command::new(program);
         command.arg("127.0.0.1:0").env("REDIS_URL", redis.url()).stdout(File::create(&output).unwrap());
 
-        let replica = Self { _process: command.kill_on_drop(true).spawn().unwrap(), output };
+        let replica = Self { process: command.kill_on_drop(true).spawn().unwrap(), output };
         until(true, async || replica.output().contains('\n')).await;
         replica
     }
@@ -69,9 +91,12 @@ impl Replica {
         fs::read_to_string(&self.output).unwrap()
     }
 
-    async fn product(&self, id: u64) -> String {
+    fn url(&self, id: u64) -> String {
         let output = self.output();
-        let origin = output.lines().next().unwrap().strip_prefix("listening on ").unwrap();
-        reqwest::get(format!("{origin}/products/{id}")).await.unwrap().text().await.unwrap()
+        format!("{}/products/{id}", output.lines().next().unwrap().strip_prefix("listening on ").unwrap())
+    }
+
+    async fn product(&self, id: u64) -> String {
+        reqwest::get(self.url(id)).await.unwrap().text().await.unwrap()
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! A write can be rare, so the absence of calls proves nothing about a rule. Such a warning needs a similar call, or settings that contradict each other.
 
-use std::collections::HashSet;
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::HashSet,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use http::request::Parts;

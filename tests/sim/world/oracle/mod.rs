@@ -116,7 +116,7 @@ impl FromStr for Symptom {
     }
 }
 
-/// Returns the first violation with each symptom. Only the check for "never silent" receives the log.
+/// Returns the first violation with each symptom. The check for "never silent" reads the log.
 pub fn violations(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
     let checks = [
         panics,
