@@ -223,7 +223,10 @@ impl Limiter {
 
 impl Drop for Limiter {
     fn drop(&mut self) {
-        self.0.change(|state, _| state.limiters -= 1);
+        self.0.change(|state, _| {
+            state.limiters -= 1;
+            state.share.rest();
+        });
         self.0.changed.notify_one();
     }
 }

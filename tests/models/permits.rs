@@ -23,6 +23,8 @@ enum Mutation {
     HidesPermits,
     /// A replica reports only changes.
     HasNoHeartbeat,
+    /// A report leaves out the kept permits.
+    HidesKept,
 }
 
 struct Setup {
@@ -33,6 +35,8 @@ struct Setup {
     horizon: u64,
     /// Reports travel with the requests of flights where they can.
     piggybacks: bool,
+    /// The first replica starts with a kept permit, and the work of the second holds all others.
+    has_kept: bool,
     faults: &'static [Fault],
     mutation: Option<Mutation>,
 }
@@ -73,6 +77,8 @@ enum Event {
     WithLease,
     /// A permit has passed to the next waiter of its replica without a round trip.
     Locally,
+    /// The same, after the permit was idle.
+    Kept,
     Alone,
     AfterCrash,
 }
@@ -155,7 +161,30 @@ impl World {
             reply.grant.replicas = 2;
             replica.share.replied(Instant::from_micros(S), Some(reply));
         }
+        if setup.has_kept {
+            world.work_before(0, 2, 2);
+            world.work_before(1, setup.limit - 1, 0);
+        }
         world
+    }
+
+    /// Starts and ends executions on a replica, while each report is answered immediately.
+    fn work_before(&mut self, at: usize, started: u64, ended: u64) {
+        let now = Instant::from_micros(S);
+        let replica = self.replicas[at].as_mut().expect("none has crashed yet");
+        for step in 0..started + ended {
+            if step < started {
+                replica.share.enqueue(now, Priority::Client, Lane::Miss, now);
+            } else {
+                replica.share.release(now);
+            }
+            if let Some(report) = replica.share.poll_report(now) {
+                replica.share.replied(now, Some(self.pool.report(Instant::from_micros(S), at, &report, |_| None).0));
+            }
+            replica.share.poll_admitted();
+        }
+        replica.running = replica.share.held();
+        assert_eq!(replica.running, started - ended);
     }
 
     fn living(&self) -> impl Iterator<Item = (usize, &Replica)> {
@@ -208,8 +237,10 @@ impl World {
         }
 
         if let Some(mut report) = replica.share.poll_report(Instant::from_micros(self.now)) {
-            if setup.mutation == Some(Mutation::HidesPermits) {
-                report.held = 0;
+            match setup.mutation {
+                Some(Mutation::HidesPermits) => report.held = 0,
+                Some(Mutation::HidesKept) => report.held = replica.running,
+                _ => {}
             }
             self.reports.push((at, report, Some(Way::Alone)));
         }
@@ -265,7 +296,7 @@ impl Model for World {
         match action {
             Action::Arrive(at) => {
                 let mut carried = None;
-                self.change((setup, trail), at, Event::Alone, |replica| {
+                self.change((setup, trail), at, Event::Kept, |replica| {
                     replica.to_arrive -= 1;
                     carried = setup.piggybacks.then(|| replica.share.report_with_begin(now, now)).flatten();
                     if carried.is_none() {
@@ -342,13 +373,16 @@ impl Model for World {
     }
 }
 
-const CALM: Setup = Setup { limit: 2, work: [3, 2], horizon: 0, piggybacks: false, faults: &[], mutation: None };
+const CALM: Setup =
+    Setup { limit: 2, work: [3, 2], horizon: 0, piggybacks: false, has_kept: false, faults: &[], mutation: None };
 
 const SLOW: Setup = Setup { limit: 1, work: [1, 1], horizon: 4, ..CALM };
 
 const LOSING: Setup = Setup { limit: 1, work: [3, 3], faults: &[Fault::LoseMessage, Fault::Leave], ..CALM };
 
 const CARRIED: Setup = Setup { limit: 1, work: [2, 2], piggybacks: true, ..CALM };
+
+const KEEPING: Setup = Setup { limit: 4, work: [1, 1], has_kept: true, ..CALM };
 
 configurations! {
     permits_without_faults: CALM => [ByReply ByMessage Locally];
@@ -359,10 +393,14 @@ configurations! {
     permits_with_flights: Setup { limit: 2, work: [3, 2], ..CARRIED } => [WithLease ByMessage Locally];
     permits_with_slow_flights: Setup { work: [1, 1], horizon: 3, ..CARRIED } => [WithLease ByReply ByMessage];
     permits_with_failing_flights: Setup { faults: &[Fault::GiveUp, Fault::LoseMessage, Fault::Leave], ..CARRIED } => [WithLease Alone];
+    kept_permits: Setup { work: [2, 1], piggybacks: true, ..KEEPING } => [Kept ByReply ByMessage];
+    kept_permits_on_a_slow_network: Setup { horizon: 3, ..KEEPING } => [Kept ByReply ByMessage];
+    kept_permits_with_faults: Setup { faults: &[Fault::GiveUp, Fault::Late, Fault::Crash, Fault::Flush], ..KEEPING } => [Kept Alone];
 }
 
 mutants! {
     late_grant_is_used: TrustsLateGrant in SLOW => "P1";
     report_hides_permits: HidesPermits in CALM => "P1";
     lost_message_is_not_mended: HasNoHeartbeat in LOSING => "P3";
+    report_hides_kept_permits: HidesKept in Setup { work: [2, 2], ..KEEPING } => "P1";
 }

@@ -519,6 +519,28 @@ async fn free_permit_travels_with_begin_and_complete() {
     costs(LED, &proxies, || send(&app, "/200/10")).await;
 }
 
+/// Fails if each miss of a busy group reports that it takes a permit, and that it returns it.
+#[tokio::test(start_paused = true)]
+async fn busy_replica_needs_no_round_trip_for_its_permit() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let group = group(proxy.connect().await).ttl(LONG).max_executions(4);
+    let scripts = || proxy.commands().iter().filter(|command| *command == "EVALSHA").count();
+    let miss = async |key: usize| {
+        group.run(key, || async { Ok::<_, std::convert::Infallible>(String::new()) }).await.unwrap();
+        sleep(5 * MS).await;
+    };
+    for key in 0..10 {
+        miss(key).await;
+    }
+
+    let before = scripts();
+    for key in 10..110 {
+        miss(key).await;
+    }
+    assert!((200..220).contains(&(scripts() - before)), "{} scripts", scripts() - before);
+}
+
 /// Fails if a permit stays with its replica because no result has carried the report, or because no work has followed the lease.
 #[tokio::test(start_paused = true)]
 async fn permit_is_free_immediately_however_its_flight_ends() {

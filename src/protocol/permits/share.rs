@@ -35,6 +35,10 @@ pub struct Share {
     /// The tickets that have received a permit, until they are polled.
     admitted: Vec<Ticket>,
     held: u64,
+    /// Idle permits that the store counts as held. The next work takes one without a report.
+    kept: u64,
+    /// Work that returns its permit before this time closely follows other work, so more is likely to come.
+    busy_until: Instant,
     seen: u64,
     /// The last known size of the fleet.
     replicas: u64,
@@ -124,6 +128,8 @@ impl Share {
             queue: Queue::default(),
             admitted: Vec::new(),
             held: 0,
+            kept: 0,
+            busy_until: Instant::ZERO,
             seen: 0,
             replicas: 1,
             link: Link::Unknown,
@@ -188,9 +194,13 @@ impl Share {
     /// Adds a waiter whose caller arrived at `since`.
     pub fn enqueue(&mut self, now: Instant, priority: Priority, lane: Lane, since: Instant) -> Ticket {
         let had_changed = self.has_changed;
+        let has_kept = self.has_kept(now);
         let ticket = self.change_queue(now, |queue| queue.push(now, priority, lane, since));
         if self.pending == Pending::Predicted(since) && priority == Priority::Client {
             self.pending = Pending::Piggyback;
+            self.has_changed = had_changed;
+        } else if has_kept && self.admit(now) {
+            self.kept -= 1;
             self.has_changed = had_changed;
         }
         self.admit_alone(now);
@@ -240,6 +250,12 @@ impl Share {
     /// Returns a permit.
     pub fn release(&mut self, now: Instant) {
         self.held -= 1;
+        let is_busy = now < self.busy_until;
+        self.busy_until = now.after(self.heartbeat() / 2);
+        if is_busy && self.kept < self.max_kept(now) {
+            self.kept += 1;
+            return;
+        }
         self.has_changed = true;
 
         // A permit that stays here saves a round trip in which it would be idle.
@@ -250,6 +266,31 @@ impl Share {
             self.admit(now);
         }
         self.admit_alone(now);
+    }
+
+    /// Notes that no further work is expected, so that the next report returns the kept permits.
+    pub fn rest(&mut self) {
+        self.busy_until = Instant::ZERO;
+        self.has_changed |= self.kept > 0;
+    }
+
+    /// Returns how many idle permits this replica may keep: none if it knows of a waiter, or if the store may have taken them back.
+    ///
+    /// It learns of another replica's waiters only with its next heartbeat. Until then, those have at least half of the limit.
+    fn max_kept(&self, now: Instant) -> u64 {
+        let Link::Up { answered, .. } = self.link else { return 0 };
+        if self.is_uncontended(now) && self.is_valid(now, answered) { self.limit / 2 / self.replicas } else { 0 }
+    }
+
+    fn has_kept(&self, now: Instant) -> bool {
+        (1..=self.max_kept(now)).contains(&self.kept)
+    }
+
+    /// Returns whether nobody is known to wait for a permit, on any replica.
+    fn is_uncontended(&self, now: Instant) -> bool {
+        self.queue.is_empty()
+            && now >= self.careful_until
+            && matches!(self.link, Link::Up { rival: None, is_overdrawn: false, .. })
     }
 
     /// Returns whether this replica has its turn, or would receive the next permit from the pool. The claim is that of the time `asked`.
@@ -272,17 +313,15 @@ impl Share {
 
     /// Returns whether a report may travel with a request of a flight. If anybody waits for a permit, reports take the shortest way.
     pub fn can_piggyback(&self, now: Instant) -> bool {
-        self.pending == Pending::Nothing
-            && self.queue.is_empty()
-            && now >= self.careful_until
-            && matches!(self.link, Link::Up { rival: None, is_overdrawn: false, .. })
+        self.pending == Pending::Nothing && self.is_uncontended(now)
     }
 
     /// Returns a report for a begin, which asks for the permit of a client who arrived at `since`. Queue that client before the call of
     /// [`piggyback_ended`](Self::piggyback_ended).
     pub fn report_with_begin(&mut self, now: Instant, since: Instant) -> Option<Report> {
         // A report that is due must not depend on a begin that may find a record.
-        if !self.can_piggyback(now) || self.poll_timeout()? <= now || !self.queue.is_in_order(now) {
+        let is_due = self.poll_timeout()? <= now;
+        if is_due || self.has_kept(now) || !self.can_piggyback(now) || !self.queue.is_in_order(now) {
             return None;
         }
         let report = self.report(now, Pending::Predicted(since));
@@ -292,7 +331,9 @@ impl Share {
 
     /// Returns a report for the result of work that has returned its permit.
     pub fn report_with_result(&mut self, now: Instant) -> Option<Report> {
-        (self.can_piggyback(now) && self.has_changed).then(|| self.report(now, Pending::Piggyback))
+        // A heartbeat that travels a little early needs no round trip of its own.
+        let is_due = self.has_changed || self.kept > 0 && now.since(self.last.at) >= self.heartbeat() / 2;
+        (self.can_piggyback(now) && is_due).then(|| self.report(now, Pending::Piggyback))
     }
 
     /// Handles the end of the request that has carried the report with this number.
@@ -315,7 +356,8 @@ impl Share {
     }
 
     fn report(&mut self, now: Instant, pending: Pending) -> Report {
-        self.last = Sent { seq: self.last.seq + 1, at: now, held: self.held, seen: self.seen };
+        self.kept = if now < self.busy_until { self.kept.min(self.max_kept(now)) } else { 0 };
+        self.last = Sent { seq: self.last.seq + 1, at: now, held: self.held + self.kept, seen: self.seen };
         self.pending = pending;
         self.has_changed = false;
         self.has_overdrawn = false;
@@ -330,20 +372,20 @@ impl Share {
         let further = self.queue.len() as u64 - self.reported;
         ranks.extend((further > 0 && self.room(now) > wanted).then_some(FURTHER + further));
 
-        let Self { limit, seen, held, leases, .. } = *self;
-        Report { seq: self.last.seq, limit, seen, held, ranks, leases }
+        let Sent { seq, held, seen, .. } = self.last;
+        Report { seq, limit: self.limit, seen, held, ranks, leases: self.leases }
     }
 
     /// Returns when the next report is due.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let pause = match self.link {
             // Each attempt would fail immediately.
-            Link::Down => self.leases.short / 4,
+            Link::Down => self.heartbeat(),
             _ if self.has_changed => Duration::ZERO,
             // Its share depends on the load of the fleet, so it must notice when that load ends or moves.
             _ if self.is_idle() && self.surplus() != 0 => self.leases.short / 2,
             _ if self.is_idle() => self.leases.member / 3,
-            _ => self.leases.short / 4,
+            _ => self.heartbeat(),
         };
         match (self.pending, self.link) {
             (Pending::Report, _) => None,
@@ -353,6 +395,11 @@ impl Share {
             }
             _ => Some(self.last.at.after(pause)),
         }
+    }
+
+    /// Returns the longest time between two reports of a replica with permits or waiters.
+    fn heartbeat(&self) -> Duration {
+        self.leases.short / 4
     }
 
     /// Stops waiting for the reply to the last report, which may still arrive. Until its first reply, a replica does not know its share.
@@ -423,7 +470,7 @@ impl Share {
         }
 
         let needs_more = new > 0 && self.reported == 0 && !self.queue.is_empty();
-        self.has_changed |= used < new || needs_more;
+        self.has_changed |= used < new || needs_more || self.kept > self.max_kept(now);
 
         // The store counts a permit from its grant until the report of its return. With `held` instead, each replica would ascribe its
         // own permits to the others while they travel, which is most of the time if the store is slow.
@@ -472,7 +519,7 @@ impl Share {
     }
 
     fn is_idle(&self) -> bool {
-        self.held == 0 && self.queue.is_empty()
+        self.held + self.kept == 0 && self.queue.is_empty()
     }
 
     fn report_length(&self) -> u64 {

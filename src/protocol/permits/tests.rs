@@ -681,3 +681,83 @@ fn slow_begin_does_not_prolong_the_turn() {
     fleet.release(0);
     assert_eq!(fleet.held(), [0, 1]);
 }
+
+/// Runs executions on a replica, one after the other and with this pause. Returns the number of reports.
+fn work_in_series(fleet: &mut Fleet, at: usize, executions: usize, pause: u64) -> usize {
+    let before = fleet.reports;
+    for _ in 0..executions {
+        fleet.enqueue(at, Priority::Client, 1);
+        assert_eq!(fleet.held()[at], 1);
+        fleet.release(at);
+        fleet.wait(pause);
+    }
+    fleet.reports - before
+}
+
+/// Fails if each miss of a busy replica costs two reports, or if rare misses pay for a third one that returns an unused permit.
+#[test]
+fn only_frequent_work_keeps_its_permit() {
+    let mut fleet = Fleet::new(2, 4);
+    work_in_series(&mut fleet, 0, 2, 10);
+    assert!(work_in_series(&mut fleet, 0, 90, 10) <= 10);
+
+    fleet.wait(300);
+    assert!(work_in_series(&mut fleet, 0, 10, 200) <= 21);
+}
+
+/// Fails if idle permits take more than half of the limit from a burst, or outlast a heartbeat while another replica waits.
+#[test]
+fn kept_permits_yield_to_a_burst_on_another_replica() {
+    for (replicas, limit) in [(2, 4), (2, 20), (5, 10), (5, 9), (8, 64)] {
+        let mut fleet = Fleet::new(replicas, limit);
+        for at in 1..replicas {
+            fleet.enqueue(at, Priority::Client, limit as usize);
+            while fleet.held()[at] > 0 {
+                fleet.release(at);
+            }
+        }
+
+        fleet.enqueue(0, Priority::Client, 100);
+        let kept = limit - fleet.held()[0];
+        assert!(kept <= limit / 2 && (kept > 0 || limit < 2 * replicas as u64), "{kept} of {limit}");
+        fleet.wait(150);
+        assert_eq!(fleet.held()[0], limit);
+    }
+}
+
+/// Fails if steady work lets a replica keep its permit although another one has waited for longer.
+#[test]
+fn replica_that_uses_its_kept_permit_yields_after_a_heartbeat() {
+    let mut fleet = Fleet::new(2, 4);
+    work_in_series(&mut fleet, 0, 2, 0);
+    fleet.enqueue(1, Priority::Client, 4);
+    work_in_series(&mut fleet, 0, 15, 10);
+
+    fleet.enqueue(0, Priority::Client, 1);
+    assert_eq!(fleet.held(), [0, 4]);
+}
+
+/// Fails if a process that was paused uses a permit which the store has given to another replica.
+#[test]
+fn kept_permit_ends_with_its_lease() {
+    let mut fleet = Fleet::new(2, 4);
+    work_in_series(&mut fleet, 0, 2, 0);
+    fleet.stopped.push((0, true));
+    fleet.enqueue(1, Priority::Client, 4);
+    assert_eq!(fleet.held(), [0, 3]);
+    fleet.wait(1000);
+
+    fleet.stopped.clear();
+    fleet.enqueue(0, Priority::Client, 1);
+    assert_eq!(fleet.held(), [0, 4]);
+}
+
+/// Fails if a replica that stops reporting takes its idle permit with it until the lease ends.
+#[test]
+fn resting_replica_returns_its_kept_permit() {
+    let mut fleet = Fleet::new(2, 4);
+    work_in_series(&mut fleet, 0, 2, 0);
+    fleet.shares[0].rest();
+    fleet.enqueue(1, Priority::Client, 4);
+    assert_eq!(fleet.held(), [0, 4]);
+}
