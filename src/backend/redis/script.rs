@@ -1,6 +1,6 @@
 //! The Lua scripts, and the commands that call them.
 
-use std::sync::LazyLock;
+use std::{collections::HashMap, sync::LazyLock};
 
 use redis::Cmd;
 
@@ -8,10 +8,17 @@ use redis::Cmd;
 /// script can handle its most common case above this line.
 const SHARED_FUNCTIONS: &str = "-- The shared functions are inserted here.";
 
-/// The names of the hash fields. Scripts that use no hash omit them, because some of those are always sent with their source.
-const FIELDS: &str = include_str!("scripts/fields.lua");
+/// The constants in `fields.lua`, with their values.
+static FIELDS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let definitions = include_str!("scripts/fields.lua").lines().filter_map(|line| line.strip_prefix("local "));
+    let constant = |definition: &'static str| {
+        let (name, rest) = definition.split_once(" = ")?;
+        Some((name, rest.split(' ').next()?))
+    };
+    definitions.filter_map(constant).collect()
+});
 
-/// A Lua script: [`FIELDS`] if it uses a hash, then `lib.lua` and other files with shared functions, and last its own file.
+/// A Lua script: `lib.lua` and other files with shared functions, and last its own file.
 #[derive(Debug)]
 pub(super) struct Script {
     source: String,
@@ -20,21 +27,15 @@ pub(super) struct Script {
 
 macro_rules! script {
     ($name:ident, $($file:literal),+) => {
-        script!(@define $name, "", $($file),+);
-    };
-    ($name:ident, FIELDS, $($file:literal),+) => {
-        script!(@define $name, FIELDS, $($file),+);
+        pub(super) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(&[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
     };
     // The sweeper sends its scripts with their source.
-    (@short $name:ident, $fields:expr, $file:literal) => {
+    (@short $name:ident, $file:literal) => {
         pub(super) static $name: LazyLock<Script> = LazyLock::new(|| {
-            let files = [$fields, include_str!("scripts/lib.lua"), include_str!("scripts/lasting.lua"), include_str!($file)];
-            Script::of_source(without_comments(&files.concat()))
+            let files = [include_str!("scripts/lib.lua"), include_str!("scripts/lasting.lua"), include_str!($file)];
+            Script::new(&[&without_comments(&files.concat())])
         });
-    };
-    (@define $name:ident, $fields:expr, $($file:literal),+) => {
-        pub(super) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new($fields, &[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
     };
 }
 
@@ -54,15 +55,14 @@ pub(super) static BEGIN: LazyLock<Script> = LazyLock::new(|| {
         include_str!("scripts/variants.lua"),
         include_str!("scripts/superseded.lua")
     );
-    Script::new(FIELDS, &[shared, JOB_FUNCTIONS, include_str!("scripts/begin.lua")])
+    Script::new(&[shared, JOB_FUNCTIONS, include_str!("scripts/begin.lua")])
 });
-script!(COMPLETE, FIELDS, "scripts/flight.lua", "scripts/complete.lua");
-script!(ABORT, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
-script!(RENEW, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
-script!(LEADERS, FIELDS, "scripts/flight.lua", "scripts/leaders.lua");
+script!(COMPLETE, "scripts/flight.lua", "scripts/complete.lua");
+script!(ABORT, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
+script!(RENEW, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
+script!(LEADERS, "scripts/flight.lua", "scripts/leaders.lua");
 script!(
     INVALIDATE,
-    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
@@ -72,7 +72,6 @@ script!(
 );
 script!(
     WRITE,
-    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
@@ -83,20 +82,19 @@ script!(
 );
 script!(
     PUT,
-    FIELDS,
     "scripts/flight.lua",
     "scripts/variants.lua",
     "scripts/superseded.lua",
     "scripts/copies.lua",
     "scripts/put.lua"
 );
-script!(HAND_OVER, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
-script!(FOLLOW_SUPERSEDED, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
-script!(HEDGE, FIELDS, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
-script!(OFFER, FIELDS, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
-script!(PERMITS, FIELDS, "scripts/permits.lua");
+script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
+script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
+script!(HEDGE, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
+script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
+script!(PERMITS, "scripts/permits.lua");
 #[cfg(feature = "idempotency")]
-script!(ATTEMPTS, FIELDS, "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua", "scripts/attempts.lua");
+script!(ATTEMPTS, "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua", "scripts/attempts.lua");
 script!(
     CHECK,
     "scripts/info.lua",
@@ -135,9 +133,9 @@ script!(LOCK_EXTEND, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_ex
 script!(LOCK_RELEASE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_release.lua");
 script!(LOCK_RAISE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_raise.lua");
 script!(LOCK_INSPECT, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_inspect.lua");
-script!(@short CLAIM, "", "scripts/claim.lua");
-script!(@short SWEEP, FIELDS, "scripts/sweep.lua");
-script!(@short ANNOUNCE, "", "scripts/announce.lua");
+script!(@short CLAIM, "scripts/claim.lua");
+script!(@short SWEEP, "scripts/sweep.lua");
+script!(@short ANNOUNCE, "scripts/announce.lua");
 
 pub(super) static BEGIN_AND_REPORT: LazyLock<Script> = LazyLock::new(|| BEGIN.and_report());
 pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPLETE.and_report());
@@ -155,6 +153,16 @@ pub(super) static RECORD_LAG: LazyLock<String> = LazyLock::new(|| {
 pub(super) static PROBE_CHANNELS: LazyLock<String> = LazyLock::new(|| {
     without_comments(concat!(include_str!("scripts/channels.lua"), include_str!("scripts/probe_channels.lua")))
 });
+
+/// Replaces each constant of [`FIELDS`] with its value.
+fn with_field_names(source: &str) -> String {
+    let is_separator = |char: char| !char.is_ascii_alphanumeric() && char != '_';
+    let words = source.split_inclusive(is_separator).flat_map(|piece| {
+        let word = piece.trim_end_matches(is_separator);
+        [FIELDS.get(word).copied().unwrap_or(word), &piece[word.len()..]]
+    });
+    words.collect()
+}
 
 /// Shortens the source of a script that is sent again and again.
 fn without_comments(source: &str) -> String {
@@ -178,10 +186,10 @@ pub(super) struct ScriptCall<'a> {
 }
 
 impl Script {
-    fn new(fields: &str, files: &[&str]) -> Self {
+    fn new(files: &[&str]) -> Self {
         let (own, shared) = files.split_last().expect("a script has a file");
         let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
-        Self::of_source([fields, before, &shared.join("\n"), "\n", after].concat())
+        Self::of_source(with_field_names(&[before, &shared.join("\n"), "\n", after].concat()))
     }
 
     /// Returns `piggyback.lua` for this script.
@@ -240,6 +248,12 @@ impl<'a> ScriptCall<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_whole_constants_become_field_names() {
+        let source = "f(FENCE,VARIANT_FENCE, MAX_FENCE, NO_FIELD)[FENCE2] .. OWNER";
+        assert_eq!(with_field_names(source), "f('f','g', MAX_FENCE, '')[FENCE2] .. 'o'");
+    }
 
     /// Fails if the marked line in a script is reworded, so that each miss creates all shared functions again.
     #[test]

@@ -1,7 +1,5 @@
--- The names of all hash fields. This file is the start of every script that uses a hash.
---
--- A local constant costs one Lua instruction, but an allocation per call if a function captures it. That is one reason
--- why the fast paths of the scripts stand above their functions.
+-- The names of all hash fields. script.rs replaces each constant in a script with its value, because a local would cost
+-- an allocation per call if a function captures it.
 
 -- The state of a key. A missing number is zero, and each inbox in a list is followed by a space.
 local FENCE = 'f'              -- the last fence
