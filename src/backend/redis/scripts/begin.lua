@@ -74,12 +74,15 @@ retention, last_purge, followed_fence = tonumber(retention), tonumber(last_purge
 local for_job = job and job_functions()
 primary_key = not job and primary_key or nil
 
-local now = server_time()
-local epoch, variant_fence, removed_up_to, last_writes = read_variant_epoch(primary_key)
+local epoch, variant_fence, removed_up_to, last_writes, variant_inboxes = read_variant_epoch(primary_key)
 local record = read_record_header(record_key)
+
+-- It is read with the state, because a hit needs neither.
+local now
 
 -- `HGETALL` is faster than `HMGET` here, because most keys have no state.
 local function read_whole_state()
+  now = server_time()
   local fields, state = read_or_reset('HGETALL', state_key), {}
   for index = 1, #fields, 2 do
     state[fields[index]] = fields[index + 1]
@@ -108,7 +111,7 @@ if record and not is_purged and record.fence < last_purge then
   -- purge before the work, and only short fields precede it (see record.rs). If the field is not found here, the caller
   -- judges the record.
   local PURGE_FIELD = 129
-  local fields, position = redis.call('GETRANGE', record_key, '56', '135'), 1
+  local fields, position = record.start, 57
   while position + 12 <= #fields and not is_purged do
     local field, length, purge_before_work = struct.unpack('>BI4I8', fields, position)
     is_purged = field == PURGE_FIELD and purge_before_work < last_purge
@@ -126,7 +129,7 @@ if is_usable then
   elseif record.is_expired or record.fence <= epoch then
     -- The caller computes when the record has expired, as it does for an expiry by tag.
     local history = read_or_reset('HMGET', primary_key or state_key, LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS)
-    return { EXPIRED, record.fence, record.age, math.floor(now), history }
+    return { EXPIRED, record.fence, record.age, math.floor(server_time()), history }
   end
 
   local was_awaited = followed_fence > 0 and record.fence >= followed_fence
@@ -252,7 +255,7 @@ if state[FENCE] then
         redis.call('HSET', state_key, FOLLOWERS, followers .. inbox .. ' ')
       end
       if primary_key then
-        register_variant_inbox(primary_key, inbox)
+        register_variant_inbox(primary_key, inbox, variant_inboxes)
       end
 
       local offers_hedge = state[HEDGE] == state[FENCE] and now - last_fence >= HEDGE_AFTER
@@ -311,7 +314,7 @@ if is_usable and state[RESULT] and state[RESULT_FENCE] == state[FENCE] then
 end
 if primary_key then
   store_variant_fence(primary_key, epoch, fence)
-  register_variant_inbox(primary_key, inbox)
+  register_variant_inbox(primary_key, inbox, variant_inboxes)
   extend_ttl(primary_key, now, expires_at)
 end
 return lead_reply()

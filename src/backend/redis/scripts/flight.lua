@@ -9,10 +9,10 @@ local function read_state(state_key, ...)
 end
 
 -- Returns the header of a stored record, or nil if there is no record that this version can use. `age`, `fresh` and
--- `stale` are in milliseconds, and `left` is in microseconds. The format is documented in `record.rs`.
+-- `stale` are in milliseconds, `left` is in microseconds, and `start` has the first bytes. `record.rs` has the format.
 local function read_record_header(key)
-  -- Only the header is read, because Redis hashes every byte that enters Lua. Kvrocks returns nil for a missing key.
-  local header = read_or_reset('GETRANGE', key, '0', '35') or ''
+  -- Only the start is read, because Redis hashes every byte that enters Lua. Kvrocks returns nil for a missing key.
+  local header = read_or_reset('GETRANGE', key, '0', '135') or ''
   local magic = string.sub(header, 1, 4)
   -- An expired record has its own first bytes, which tell a reader to look up the time of its expiry.
   local is_expired = magic == 'sfe\1'
@@ -35,6 +35,7 @@ local function read_record_header(key)
     stale = stale,
     left = left * 1000,
     is_expired = is_expired,
+    start = header,
   }
 end
 
@@ -51,7 +52,7 @@ local function extend_ttl(state_key, now, expires_at, is_new)
 end
 
 -- Returns the variant epoch of a primary key, the greatest fence of its variants, the epoch up to which their records
--- are removed and not only expired, and the times of the last writes.
+-- are removed and not only expired, the times of the last writes, and the inboxes with flights of variants.
 --
 -- If the epoch was lost or never written, it is infinite, so all variants are invalidated. A key that is no variant
 -- has the epoch 0, which is below every fence.
@@ -60,12 +61,12 @@ local function read_variant_epoch(primary_key)
     return 0, 0, 0
   end
 
-  local stored_epoch, variant_fence, expiry_epoch, removal_epoch, last_writes =
-    read_state(primary_key, VARIANT_EPOCH, VARIANT_FENCE, EXPIRY_EPOCH, REMOVAL_EPOCH, LAST_WRITES)
+  local stored_epoch, variant_fence, expiry_epoch, removal_epoch, last_writes, inboxes =
+    read_state(primary_key, VARIANT_EPOCH, VARIANT_FENCE, EXPIRY_EPOCH, REMOVAL_EPOCH, LAST_WRITES, VARIANT_INBOXES)
   local epoch = tonumber(stored_epoch) or math.huge
   -- While the epoch is the one that an expiry has set, the records since the last removal are only expired.
   local removed_up_to = expiry_epoch == stored_epoch and tonumber(removal_epoch) or epoch
-  return epoch, tonumber(variant_fence) or 0, removed_up_to, last_writes
+  return epoch, tonumber(variant_fence) or 0, removed_up_to, last_writes, inboxes or ''
 end
 
 -- Returns the owner of the hedge of the flight with this fence, given the field HEDGE. The fence must match, because

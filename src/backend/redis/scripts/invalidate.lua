@@ -13,6 +13,7 @@ for index = 3, #ARGV, 4 do
     record_key = KEYS[key_index],
     state_key = KEYS[key_index + 1],
     primary_key = is_variant and KEYS[key_index + 2] or nil,
+    state = read_target_state(KEYS[key_index + 1]),
     digest = ARGV[index],
     replayed_fence = tonumber(ARGV[index + 2]), -- empty unless the write is replayed
     is_expiry = ARGV[index + 3] == '1',

@@ -1,8 +1,16 @@
 -- Shared by the scripts that invalidate a key: inserted after copies.lua.
 
--- Removes a record and those of its variants, and ends their flights. Returns the fence of the invalidation, and the
--- header that the record had. `target` has these entries:
+-- Returns the fields of a state that `invalidate` needs, followed by any that the caller names.
+local function read_target_state(state_key, ...)
+  return read_or_reset('HMGET', state_key,
+    VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES, EXPIRY_EPOCH, REMOVAL_EPOCH, FENCE, OWNER, LEADER_INBOX, FOLLOWERS,
+    ...)
+end
+
+-- Removes a record and those of its variants, and ends their flights. Returns the fence of the invalidation, the header
+-- that the record had, and the epoch to which it has raised the variants, if any. `target` has these entries:
 --   record_key, state_key, primary_key, digest
+--   state           the reply of `read_target_state`
 --   replayed_fence  the fence of a write that is replayed, or nil. A replay invalidates only what is older.
 --   is_expiry       whether to mark the record as expired instead. A server that has lost an expiry has lost its time
 --                   too, so a replayed expiry removes every record that is not marked yet.
@@ -11,10 +19,8 @@ local function invalidate(target, now, channel_prefix, scope)
   local replayed_fence, is_expiry = target.replayed_fence, target.is_expiry
 
   local record = read_record_header(record_key)
-  local last_fence, leader_inbox, followers, epoch, variant_fence, variant_inboxes,
-    leader, expiry_epoch, removal_epoch = read_state(state_key,
-      FENCE, LEADER_INBOX, FOLLOWERS, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES,
-      OWNER, EXPIRY_EPOCH, REMOVAL_EPOCH)
+  local epoch, variant_fence, variant_inboxes, expiry_epoch, removal_epoch, last_fence, leader, leader_inbox, followers =
+    unpack(target.state)
   local fence = replayed_fence or math.max(now, tonumber(last_fence or 0) + 1, (record and record.fence or 0) + 1)
 
   local expires_record = record and is_expiry and (not replayed_fence or record.is_expired)
@@ -41,13 +47,14 @@ local function invalidate(target, now, channel_prefix, scope)
     end
   end
 
+  local new_epoch
   local invalidates_variants = epoch and (not replayed_fence or tonumber(epoch) < replayed_fence)
   if invalidates_variants and replayed_fence then
     -- Later variants are valid, so the inboxes of their flights stay.
     local greatest_fence = math.max(replayed_fence, tonumber(variant_fence))
     redis.call('HSET', state_key, VARIANT_EPOCH, digits(replayed_fence), VARIANT_FENCE, digits(greatest_fence))
   elseif invalidates_variants then
-    raise_variant_epoch(state_key, fence, variant_fence)
+    new_epoch = raise_variant_epoch(state_key, fence, variant_fence)
   elseif replayed_fence and not is_expiry and expiry_epoch and tonumber(removal_epoch) < replayed_fence then
     -- A later expiry has raised the epoch, and has kept the variants that the lost write had removed.
     redis.call('HSET', state_key, REMOVAL_EPOCH, digits(replayed_fence))
@@ -58,5 +65,5 @@ local function invalidate(target, now, channel_prefix, scope)
   if invalidates_variants then
     publish_to(variant_inboxes, channel_prefix, encode_notice(NOTICE_VARIANTS_INVALIDATED, target.digest))
   end
-  return math.floor(fence), record
+  return math.floor(fence), record, new_epoch
 end

@@ -9,19 +9,20 @@ local function store_variant_fence(primary_key, epoch, fence)
 end
 
 -- Registers an inbox for the notice that all variants are invalidated. Keeps the last 256 inboxes, each of 24 digits
--- and a space.
-local function register_variant_inbox(primary_key, inbox)
-  local inboxes = redis.call('HGET', primary_key, VARIANT_INBOXES) or ''
+-- and a space. A caller that has read the registered `inboxes` passes them.
+local function register_variant_inbox(primary_key, inbox, inboxes)
+  inboxes = inboxes or redis.call('HGET', primary_key, VARIANT_INBOXES) or ''
   if not string.find(inboxes, inbox, 1, true) then
     redis.call('HSET', primary_key, VARIANT_INBOXES, string.sub(inboxes .. inbox .. ' ', -256 * 25))
   end
 end
 
--- Invalidates all variants of a key. Their records can stay, because every operation checks the epoch.
+-- Invalidates all variants of a key. Their records can stay, because every operation checks the epoch, which is returned.
 local function raise_variant_epoch(primary_key, fence, variant_fence)
   local epoch = digits(math.max(fence, tonumber(variant_fence)))
   redis.call('HSET', primary_key, VARIANT_EPOCH, epoch, VARIANT_FENCE, epoch)
   redis.call('HDEL', primary_key, VARIANT_INBOXES, EXPIRY_EPOCH)
+  return tonumber(epoch)
 end
 
 -- Returns the inboxes to notify when a flight is invalidated. They include the leader's, because its replica must not

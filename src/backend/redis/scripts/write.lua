@@ -17,11 +17,12 @@ local TIMES_FORMAT = '>I8I8I8I8I8I8'
 local GRACE, MAX_SPANS = 1000000, 8
 
 local now = server_time()
+local is_expiry = kind == EXPIRED or kind == UNKNOWN
+local spans_field = kind == UNKNOWN and UNKNOWN_SPANS or EXPIRY_SPANS
 
--- Adds the times of two writes to the spans in a field. Skips a time that is 0, or that the spans already cover.
-local function add_to_spans(state_key, field, earlier, latest)
+-- Returns the `stored` spans with the times of two more writes. Skips a time that is 0, or that the spans already cover.
+local function add_to_spans(stored, earlier, latest)
   local spans = {}
-  local stored = redis.call('HGET', state_key, field) or ''
   for position = 1, #stored - 15, 16 do
     local first, last = struct.unpack('>I8I8', stored, position)
     spans[#spans + 1] = { first = first, last = last }
@@ -39,25 +40,27 @@ local function add_to_spans(state_key, field, earlier, latest)
   for index, span in ipairs(spans) do
     spans[index] = struct.pack('>I8I8', span.first, span.last)
   end
-  redis.call('HSET', state_key, field, table.concat(spans))
+  return table.concat(spans)
 end
 
 local function write(record_key, state_key, digest)
-  local epoch, _, removed_up_to, last_writes = read_variant_epoch(state_key)
+  local state = read_target_state(state_key, LAST_WRITES, spans_field)
+  local has_variants, last_writes, spans = tonumber(state[1]), state[#state - 1], state[#state]
   local has_times = last_writes and #last_writes == 48
   local times = has_times and { struct.unpack(TIMES_FORMAT, last_writes) } or { 0, 0, 0, 0, 0, 0 }
 
-  local fence, record_left = 0, 0
+  local fence, record_left, new_spans = 0, 0, nil
   local continues_series = kind == UNKNOWN and now < times[UNKNOWN] + GRACE
   if continues_series then
     -- A full server accepts this first write, and then all others.
     redis.call('HDEL', state_key, NO_FIELD)
     times[kind] = math.max(now, times[kind])
   else
-    local is_expiry = kind == EXPIRED or kind == UNKNOWN
-    local target = { record_key = record_key, state_key = state_key, digest = digest, is_expiry = is_expiry }
-    local record
-    fence, record = invalidate(target, now, channel_prefix, scope)
+    local removed_up_to = is_expiry and has_variants and select(3, read_variant_epoch(state_key))
+    local target =
+      { record_key = record_key, state_key = state_key, state = state, digest = digest, is_expiry = is_expiry }
+    local record, epoch
+    fence, record, epoch = invalidate(target, now, channel_prefix, scope)
 
     -- The spans may lack the previous write, because a stored state may have it only in LAST_WRITES.
     local earlier = times[kind == UNKNOWN and SERIES or EXPIRED]
@@ -66,27 +69,28 @@ local function write(record_key, state_key, digest)
       earlier = record.fence
     end
 
-    times[kind] = fence
-    local has_variants = epoch < math.huge
-    if has_variants then
-      -- The new epoch serves as the time of the write, because no record of a variant has a greater fence.
-      times[kind] = read_variant_epoch(state_key)
-      if is_expiry then
-        redis.call('HSET', state_key, EXPIRY_EPOCH, digits(times[kind]), REMOVAL_EPOCH, digits(removed_up_to))
-      end
+    -- A new epoch serves as the time of the write, because no record of a variant has a greater fence.
+    times[kind] = epoch or fence
+    if removed_up_to then
+      redis.call('HSET', state_key, EXPIRY_EPOCH, digits(epoch), REMOVAL_EPOCH, digits(removed_up_to))
     end
 
     if kind == UNKNOWN then
       times[SERIES], times[EARLIER_SERIES] = times[kind], times[SERIES]
     end
     if is_expiry then
-      add_to_spans(state_key, kind == UNKNOWN and UNKNOWN_SPANS or EXPIRY_SPANS, earlier, times[kind])
+      new_spans = add_to_spans(spans or '', earlier, times[kind])
       record_left = record and record.left or 0
     end
   end
 
-  redis.call('HSET', state_key, LAST_WRITES, struct.pack(TIMES_FORMAT,
-    times[REMOVED], times[ACCEPTED], times[EXPIRED], times[UNKNOWN], times[SERIES], times[EARLIER_SERIES]))
+  last_writes = struct.pack(TIMES_FORMAT,
+    times[REMOVED], times[ACCEPTED], times[EXPIRED], times[UNKNOWN], times[SERIES], times[EARLIER_SERIES])
+  if new_spans then
+    redis.call('HSET', state_key, LAST_WRITES, last_writes, spans_field, new_spans)
+  else
+    redis.call('HSET', state_key, LAST_WRITES, last_writes)
+  end
   -- An expired record needs the time of its expiry as long as it lives.
   extend_ttl(state_key, now, now + math.max(window, record_left, 1000))
   return fence
