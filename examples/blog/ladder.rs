@@ -82,7 +82,7 @@ fn rules() -> Invalidation {
 }
 
 /// The lower steps stand for a service whose handlers know nothing of the cache.
-async fn without_tags(mut response: Response) -> Response {
+pub async fn without_tags(mut response: Response) -> Response {
     response.extensions_mut().remove::<CacheTags>();
     response.extensions_mut().remove::<PurgeTags>();
     response

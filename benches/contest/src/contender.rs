@@ -5,6 +5,7 @@ use clap::ValueEnum;
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
 pub enum Contender {
     NoCache,
+    Defaults,
     Ttl,
     Everything,
     Rules,
@@ -20,6 +21,7 @@ impl Contender {
     pub fn name(self) -> &'static str {
         match self {
             Self::NoCache => "no cache",
+            Self::Defaults => "tower-singleflight: defaults",
             Self::Ttl => "tower-singleflight: TTL",
             Self::Everything => "tower-singleflight: everything",
             Self::Rules => "tower-singleflight: rules",
@@ -39,6 +41,7 @@ impl Contender {
         let ladder = include_str!("../../../examples/blog/ladder.rs");
         let files: &[_] = match self {
             Self::NoCache => &[],
+            Self::Defaults => &[include_str!("caches/defaults.rs")],
             Self::Ttl | Self::Everything | Self::Rules | Self::RulesNear => &[own, ladder],
             Self::Tags => &[own, ladder, include_str!("../../../examples/blog/tags_and_rules.rs")],
             Self::TowerHttpCache | Self::TowerHttpCacheMemory => &[

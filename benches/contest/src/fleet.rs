@@ -74,7 +74,8 @@ impl Fleet {
     /// Reads each page from both replicas, unless the first write would empty the cache anyway.
     pub async fn warm_up(&self) {
         self.await_idle().await;
-        let count = if matches!(self.contender, Contender::NoCache | Contender::Everything) { 20 } else { usize::MAX };
+        let is_cold = matches!(self.contender, Contender::NoCache | Contender::Defaults | Contender::Everything);
+        let count = if is_cold { 20 } else { usize::MAX };
 
         let pages = Mutex::new(all_pages().take(count));
         let next = || pages.lock().unwrap().next();

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tower_singleflight::backend::Redis;
 
 use crate::{
-    caches::{hitbox, purge::Peers, singleflight, tower_http_cache, varnish},
+    caches::{defaults, hitbox, purge::Peers, singleflight, tower_http_cache, varnish},
     contender::Contender,
     overrides::Overrides,
 };
@@ -39,6 +39,7 @@ pub async fn serve(Flags { contender, address, redis, primary, standby, override
     let near = plain.clone().near_cache(64 << 20).near_cache_lag(Duration::from_millis(20));
     let app = match contender {
         Contender::NoCache => routes,
+        Contender::Defaults => defaults::cache(routes, &redis).await,
         Contender::Ttl => singleflight::cache(routes, Step::Ttl, plain, &redis, &overrides).await,
         Contender::Everything => singleflight::cache(routes, Step::Everything, plain, &redis, &overrides).await,
         Contender::Rules => singleflight::cache(routes, Step::Rules, plain, &redis, &overrides).await,

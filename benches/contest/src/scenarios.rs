@@ -51,7 +51,11 @@ impl Part {
     /// Returns whether a complete run includes the contender in this part, which keeps it to about 20 minutes.
     pub fn includes(self, contender: Contender) -> bool {
         match contender {
-            Contender::NoCache | Contender::Ttl | Contender::Everything | Contender::RulesNear => {
+            Contender::NoCache
+            | Contender::Defaults
+            | Contender::Ttl
+            | Contender::Everything
+            | Contender::RulesNear => {
                 matches!(self, Self::FewWrites | Self::ManyWrites)
             }
             // Its tiers share pages between the replicas, but store nothing while Redis is down. Each part gets the better backend.

@@ -1,5 +1,6 @@
 //! The configuration of each contender. README.md gives the reasons.
 
+pub mod defaults;
 pub mod hitbox;
 pub mod purge;
 pub mod singleflight;
