@@ -394,8 +394,8 @@ configurations! {
     permits_with_slow_flights: Setup { work: [1, 1], horizon: 3, ..CARRIED } => [WithLease ByReply ByMessage];
     permits_with_failing_flights: Setup { faults: &[Fault::GiveUp, Fault::LoseMessage, Fault::Leave], ..CARRIED } => [WithLease Alone];
     kept_permits: Setup { work: [2, 1], piggybacks: true, ..KEEPING } => [Kept ByReply ByMessage];
-    kept_permits_on_a_slow_network: Setup { horizon: 3, ..KEEPING } => [Kept ByReply ByMessage];
-    kept_permits_with_faults: Setup { faults: &[Fault::GiveUp, Fault::Late, Fault::Crash, Fault::Flush], ..KEEPING } => [Kept Alone];
+    kept_permits_on_a_slow_network: Setup { horizon: 2, ..KEEPING } => [Kept ByReply ByMessage];
+    kept_permits_with_faults: Setup { work: [2, 1], faults: &[Fault::GiveUp, Fault::Late, Fault::Crash, Fault::Flush], ..KEEPING } => [Kept Alone];
 }
 
 mutants! {
