@@ -3,15 +3,15 @@
 //!
 //! Each scenario runs twice, with few and with many requests. The difference leaves out the start and the end of the processes.
 
+mod table;
 mod valgrind;
 
 use std::{
     env,
-    path::PathBuf,
     process::{Command, ExitCode},
 };
 
-use self::valgrind::{Counted, Redis};
+use self::valgrind::{Counted, Counts, Redis, built};
 
 /// The greatest ratios that pass.
 const LIMITS: Cost = [1.05; 3];
@@ -70,6 +70,13 @@ const COLUMNS: [&str; 3] = ["instructions", "allocations", "instructions in Redi
 type Cost = [f64; 3];
 
 fn main() -> ExitCode {
+    if let [mode, words @ ..] = &env::args().skip(1).collect::<Vec<_>>()[..]
+        && mode == "interfaces"
+    {
+        table::print(words);
+        return ExitCode::SUCCESS;
+    }
+
     println!("{:<34}{}", "", COLUMNS.map(|column| format!("{column:>28}")).concat());
 
     let mut too_costly = Vec::new();
@@ -117,22 +124,18 @@ fn per_request(version: &str, backend: Backend, scenario: &str, requests: usize)
 }
 
 fn count(version: &str, backend: Backend, scenario: &str, requests: usize) -> Cost {
-    let redis = (backend == Backend::Redis).then(Redis::start);
+    let redis = (backend == Backend::Redis).then(|| Redis::start(Counts::Total));
     let url = redis.as_ref().map(Redis::url);
     let requests = requests.to_string();
     let arguments: Vec<&str> = [scenario, &requests].into_iter().chain(url.as_deref()).collect();
 
-    let (instructions, allocations) = Counted::start("requests", program(version), &arguments).finish();
+    let (instructions, allocations) = Counted::start("requests", Counts::Total, built(version), &arguments).finish();
     [instructions, number(&allocations), redis.map_or(0.0, Redis::finish)]
 }
 
 fn bytes_of_a_waiting_request(version: &str) -> f64 {
-    let output = Command::new(program(version)).args(["waiting", &WAITING.to_string()]).output().expect("it was built");
+    let output = Command::new(built(version)).args(["waiting", &WAITING.to_string()]).output().expect("it was built");
     number(&String::from_utf8_lossy(&output.stdout)) / WAITING as f64
-}
-
-fn program(version: &str) -> PathBuf {
-    env::current_exe().expect("the path of this program is known").with_file_name(version)
 }
 
 fn number(output: &str) -> f64 {
