@@ -35,7 +35,10 @@ pub fn print(words: &[String]) {
         }
         println!("{:>11}", section(index));
     }
-    println!("`callgrind_annotate {}.PROFILE` explains a row", built("profiles").join("current").display());
+    println!(
+        "`callgrind_annotate --threshold=100 --inclusive=yes {}.PROFILE` explains a row",
+        built("profiles").join("current").display()
+    );
 }
 
 /// Returns the number of a row's section. Its preparation is the section before.

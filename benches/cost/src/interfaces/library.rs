@@ -1,11 +1,12 @@
 //! The crate, set up for each row. It uses only what both the checkout and the last release have.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use http::request::Parts;
 use serde::{Serialize, de::DeserializeOwned};
 use tower::Layer;
 
+pub use crate::singleflight::Group;
 use crate::{
     interfaces::{
         inputs::{Handler, names},
@@ -13,9 +14,10 @@ use crate::{
         rows::Kind::{self, *},
     },
     singleflight::{
-        BodyKey, Group, GrpcSingleflightLayer, Handle, HttpCaching, IdempotencyLayer, Identity, Invalidation, Mutex,
+        BodyKey, GrpcSingleflightLayer, Handle, HttpCaching, IdempotencyLayer, Identity, Invalidation, Mutex,
         SingleflightLayer,
         backend::{Memory, Redis},
+        codec::Postcard,
     },
 };
 
@@ -102,6 +104,10 @@ impl Store {
 
     pub fn group<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static>(&self) -> Group<T> {
         with!(self, backend => Group::new(backend.clone(), "cost")).ttl(TTL).lease_ttl(PATIENCE)
+    }
+
+    pub fn binary_group(&self) -> Group<Arc<String>> {
+        with!(self, backend => Group::with_codec(backend.clone(), "cost", Postcard)).ttl(TTL)
     }
 
     pub async fn lock_and_unlock(&self, name: String) {

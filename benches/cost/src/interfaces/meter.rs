@@ -15,7 +15,7 @@ impl Meter {
     pub fn new(url: &str, is_costly: bool) -> Self {
         let mut redis = Client::open(url).and_then(|it| it.get_connection()).expect("redis accepts connections");
         cmd("FLUSHALL").exec(&mut redis).expect("redis accepts commands");
-        let (warm_up, counted) = if is_costly { (4, 8) } else { (64, 64) };
+        let (warm_up, counted) = if is_costly { (4, 8) } else { (16, 64) };
         Self { redis, warm_up, counted }
     }
 

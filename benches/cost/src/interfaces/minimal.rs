@@ -141,6 +141,11 @@ impl Store {
         Group(self.clone(), PhantomData)
     }
 
+    /// Its only row is in memory, where this cache encodes nothing.
+    pub fn binary_group<T>(&self) -> Group<T> {
+        self.group()
+    }
+
     pub async fn lock_and_unlock(&self, name: String) {
         let key = name.into_bytes();
         match self {
@@ -236,9 +241,13 @@ impl<T: Serialize + DeserializeOwned + Clone + 'static> Group<T> {
         Ok(values)
     }
 
-    pub async fn write_many<R>(&self, ids: Vec<u64>, write: impl Future<Output = R>) -> R {
+    pub async fn write<R>(&self, id: impl Display, write: impl Future<Output = R>) -> R {
+        self.write_many([id], write).await
+    }
+
+    pub async fn write_many<R>(&self, ids: impl IntoIterator<Item: Display>, write: impl Future<Output = R>) -> R {
         let result = write.await;
-        let Ok(()) = self.0.delete(&Vec::from_iter(ids.iter().map(key_of))).await;
+        let Ok(()) = self.0.delete(&Vec::from_iter(ids.into_iter().map(key_of))).await;
         result
     }
 }

@@ -1,22 +1,22 @@
 //! Runs the rows of the table of interfaces: `PROGRAM REDIS_URL [WORD...]`. It prints the number of operations and the name of each.
 //!
 //! The program's module `cache` is either `library.rs` or `minimal.rs`. Both must pass the same assertions.
+//!
+//! There is no `tracing` subscriber. With one, the layer inspects each of its first 256 requests, and a row would show only that.
 
 pub mod inputs;
 pub mod meter;
 pub mod operations;
 pub mod rows;
 
-use std::{env, io};
+use std::env;
 
 use tokio::runtime::Builder;
-use tracing_subscriber::filter::LevelFilter;
 
 use self::{meter::Meter, rows::Backend};
 use crate::cache::Store;
 
 pub fn main() {
-    tracing_subscriber::fmt().with_max_level(LevelFilter::INFO).with_writer(io::sink).init();
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [url, words @ ..] = &arguments[..] else { panic!("run `benches/cost/interfaces`") };
 

@@ -12,7 +12,7 @@ use super::{
     meter::Meter,
     rows::{Kind, Operation},
 };
-use crate::cache::Store;
+use crate::cache::{Group, Store};
 
 /// Sends a request, and returns the status and the length of its response.
 pub type Client = Box<dyn Fn(Request) -> Pin<Box<dyn Future<Output = (StatusCode, usize)>>>>;
@@ -56,9 +56,10 @@ pub async fn run(operation: Operation, size: usize, store: &Store, meter: &mut M
             let writes = async |_: &Client| meter.count(|_| names("/items0/", size), purge).await;
             invalidates(Kind::Tags, size, read(Kind::Tags, size, 0), store, writes).await;
         }
-        Operation::RunMiss => run_miss(Arc::new(text(size)), store, meter).await,
-        Operation::RunMissOfRows => run_miss(Arc::new(products(size)), store, meter).await,
-        Operation::RunHit | Operation::Get | Operation::Put | Operation::Invalidate => {
+        Operation::RunMiss => run_miss(store.group(), Arc::new(text(size)), store, meter).await,
+        Operation::RunMissOfRows => run_miss(store.group(), Arc::new(products(size)), store, meter).await,
+        Operation::RunMissWithPostcard => run_miss(store.binary_group(), Arc::new(text(size)), store, meter).await,
+        Operation::RunHit | Operation::Get | Operation::Put | Operation::Invalidate | Operation::WriteOne => {
             one_value(operation, size, store, meter).await;
         }
         Operation::RunManyHits | Operation::RunManyMisses | Operation::WriteMany => {
@@ -120,11 +121,10 @@ async fn invalidates(kind: Kind, size: usize, page: Request, store: &Store, writ
     assert_eq!(handler.calls(), calls + 1);
 }
 
-async fn run_miss<T>(value: Arc<T>, store: &Store, meter: &mut Meter)
+async fn run_miss<T>(group: Group<Arc<T>>, value: Arc<T>, store: &Store, meter: &mut Meter)
 where
     T: Serialize + DeserializeOwned + Send + Sync + 'static,
 {
-    let group = store.group::<Arc<T>>();
     let operation = async |key: u64| {
         let loaded = Arc::clone(&value);
         let Ok(returned) = group.run(key, || ready(Ok::<_, Infallible>(loaded))).await;
@@ -138,7 +138,8 @@ where
 async fn one_value(operation: Operation, size: usize, store: &Store, meter: &mut Meter) {
     let group = store.group::<Arc<String>>();
     let value = Arc::new(text(size));
-    let key = if let Operation::Invalidate = operation { "k".repeat(size) } else { "k".to_owned() };
+    let removes = matches!(operation, Operation::Invalidate | Operation::WriteOne);
+    let key = "k".repeat(if removes { size } else { 1 });
     let key = key.as_str();
     let put = async |()| group.put(key, &value).await.expect("the store answers");
     let is_cached = async || group.get(key).await.expect("the store answers").is_some();
@@ -152,9 +153,14 @@ async fn one_value(operation: Operation, size: usize, store: &Store, meter: &mut
         }
         Operation::Get => meter.count(drop, async |()| assert!(is_cached().await)).await,
         Operation::Put => meter.count(drop, put).await,
+        Operation::WriteOne => meter.count(drop, async |()| assert!(group.write(key, commit()).await.is_ok())).await,
         _ => meter.count(drop, async |()| group.invalidate(key).await.expect("the store answers")).await,
     }
-    assert_eq!(is_cached().await, !matches!(operation, Operation::Invalidate));
+    assert_eq!(is_cached().await, !removes);
+}
+
+async fn commit() -> Result<(), Infallible> {
+    Ok(())
 }
 
 async fn many_values(operation: Operation, count: u64, store: &Store, meter: &mut Meter) {
@@ -177,7 +183,7 @@ async fn many_values(operation: Operation, count: u64, store: &Store, meter: &mu
         }
         Operation::RunManyMisses => meter.count(batch, load).await,
         _ => {
-            let write = async |ids| assert!(group.write_many(ids, ready(Ok::<_, ()>(()))).await.is_ok());
+            let write = async |ids| assert!(group.write_many(ids, commit()).await.is_ok());
             meter.count(|_| batch(0), write).await;
         }
     }

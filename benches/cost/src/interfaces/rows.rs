@@ -67,9 +67,13 @@ pub enum Operation {
     RunMiss,
     Get,
     Put,
+    /// The size is that of the key, for this and the next.
     Invalidate,
+    WriteOne,
     /// The value is a list of structs behind an `Arc`.
     RunMissOfRows,
+    /// The string, with the codec `Postcard`.
+    RunMissWithPostcard,
     RunManyHits,
     RunManyMisses,
     WriteMany,
@@ -135,12 +139,13 @@ pub const ROWS: &[(&str, &[Backend], Sizes, Operation)] = &[
     ("Group::run hit", BOTH, BODY, RunHit),
     ("Group::run miss of a string", BOTH, BODY, RunMiss),
     ("Group::run miss of structs", MEMORY, BODY, RunMissOfRows),
+    ("Group::run miss with Postcard", MEMORY, BODY, RunMissWithPostcard),
     ("Group::get", BOTH, BODY, Get),
     ("Group::put", BOTH, BODY, Put),
     ("Group::invalidate", BOTH, bytes(20, 2000), Invalidate),
     ("Group::run_many hits", BOTH, keys(10, 200), RunManyHits),
     ("Group::run_many misses", BOTH, keys(10, 50), RunManyMisses),
     ("Group::write_many", BOTH, keys(10, 100), WriteMany),
-    ("Group::write_many", BOTH, keys(1, 3), WriteMany),
+    ("Group::write", BOTH, bytes(20, 2000), WriteOne),
     ("Mutex lock and unlock", BOTH, bytes(20, 2000), Lock),
 ];
