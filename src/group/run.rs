@@ -192,7 +192,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         E: Send + 'static,
     {
         let (group, key) = (self.for_key(&key), self.key(key));
-        let shared = group.call(key, || async { work().await }, Run::Plain, None).await;
+        let shared = group.call(key, || async { work().await }, Run::Plain).await;
         shared.inspect(|shared| group.note_use(&shared.value)).map_err(error_of_work)
     }
 
@@ -241,25 +241,19 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             restore: |error| error.downcast().ok(),
         };
         let (group, key) = (self.for_key(&key), self.key(key));
-        let shared = group.call(key, || async { work().await.map_err(Arc::new) }, kind, None).await;
+        let shared = group.call(key, || async { work().await.map_err(Arc::new) }, kind).await;
         shared.map(|shared| shared.value).inspect(|value| group.note_use(value)).map_err(error_of_work)
     }
 
     /// Returns a hit, or the result of a flight. `work` is called within the driver of the flight, hence must not panic.
-    async fn call<F, Fut, E>(
-        &self,
-        key: Key,
-        work: F,
-        run: Run<E>,
-        ticket: Option<BatchTicket>,
-    ) -> Result<Shared<T>, StrictError<E>>
+    async fn call<F, Fut, E>(&self, key: Key, work: F, run: Run<E>) -> Result<Shared<T>, StrictError<E>>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
         let kind = run.kind();
-        // A job runs once in any mode, and a batch that has started stays in its mode.
+        // A job runs once in any mode.
         if let CallKind::Plain | CallKind::SharingErrors = kind
             && let Some(unshared) = self.unshared()
         {
@@ -273,7 +267,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             ControlFlow::Break(hit) => return Ok(hit),
             ControlFlow::Continue(miss) => miss,
         };
-        self.coalesce(key, miss, |_| work(), run, ticket).await
+        self.coalesce(key, miss, |_| work(), run, None).await
     }
 
     /// Returns the value in the memory of this process. A job asks the store in any case.

@@ -55,7 +55,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             work().await
         };
         let (group, key) = (self.for_key(&key), self.key(key));
-        match group.call(key, work, Run::Strict, None).await {
+        match group.call(key, work, Run::Strict).await {
             Ok(shared) => Ok(shared.value).inspect(|value| group.note_use(value)),
             Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
             Err(error) => Err(error),

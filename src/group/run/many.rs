@@ -3,11 +3,12 @@
 use std::{
     collections::{HashMap, HashSet},
     hash::Hash,
+    ops::ControlFlow,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, coop::consume_budget};
 
 use super::{Group, Run, error_of_work};
 use crate::{
@@ -31,7 +32,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// failed to load, but only after its first query has succeeded. More than 32 768 IDs are loaded sequentially, in chunks of
     /// that size.
     ///
-    /// Each ID costs one Redis command, pipelined 512 at a time, and about 10 kB of memory until its chunk is stored.
+    /// A hit in `Memory` or the near cache costs as much as in `run`. Each other ID costs one Redis command, pipelined 512 at a
+    /// time, and about 10 kB of memory until its chunk is stored.
     /// If a query fails, every caller that was waiting for its IDs runs its own query.
     ///
     /// ```
@@ -106,8 +108,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             }
         };
 
-        let mut known = HashSet::new();
-        let mut ids: Vec<Id> = ids.into_iter().filter(|id| known.insert(id.clone())).collect();
+        let mut ids = Vec::from_iter(ids);
+        let mut known = HashSet::with_capacity(ids.len());
+        ids.retain(|id| known.insert(id.clone()));
         let mut values = HashMap::with_capacity(ids.len());
         while !ids.is_empty() {
             let mut missing: Vec<Id> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
@@ -161,20 +164,37 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         V: IntoIterator<Item = (Id, T)> + 'static,
         E: Send + 'static,
     {
+        let mut remote = Vec::new();
+        for id in ids {
+            let key = self.key(&id);
+            match self.local_hit(&key, CallKind::Batch) {
+                Some(hit) => drop(values.insert(id, hit.value)),
+                None => remote.push((id, key)),
+            }
+            // A long list of hits must not hold up the other tasks of this thread.
+            consume_budget().await;
+        }
+        if remote.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
         let mut calls = JoinSet::new();
         // Another thread can run the first call before the last one has its ticket.
         let begins = query.ticket();
-        for id in ids {
+        for (id, key) in remote {
             let group = self.for_key(&id).into_owned();
             let loader = loader.clone();
             let ticket = query.next_ticket().await;
             calls.spawn(LedKeys::current().carry(in_current_span(async move {
-                let key = group.key(&id);
+                let miss = match group.read(&key, CallKind::Batch).await {
+                    ControlFlow::Break(hit) => return (id, Ok(hit)),
+                    ControlFlow::Continue(miss) => miss,
+                };
                 let missing = id.clone();
                 let place = ticket.place.clone();
                 let kind = Run::Apart { kind: CallKind::Batch, cause: |cause| *cause };
-                (id, group.call(key, move || loader.load(missing, place), kind, Some(ticket)).await)
+                (id, group.coalesce(key, miss, move |_| loader.load(missing, place), kind, Some(ticket)).await)
             })));
         }
         drop((loader, begins));

@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{Mutex, MutexGuard},
+    task::{Context, Waker},
 };
 
 use super::*;
@@ -89,6 +90,25 @@ async fn batch_queries_missing_ids_once() {
     }
     assert_eq!(log.start(&there, 1..=10, MS, found).await.unwrap(), Ok(values(1..=10)));
     assert_eq!(log.ids().len(), 1, "all of them are stored");
+}
+
+/// Fails if a local hit needs a task, or if a long list of them never lets other tasks run.
+#[tokio::test(start_paused = true)]
+async fn local_hits_of_batch_need_no_task() {
+    let [group, _] = replicas();
+    for id in 0..1000 {
+        group.put(id, &(id * 10)).await.unwrap();
+    }
+    let hits = |count| group.run_many(0..count, |_| async { Err::<Vec<_>, _>("a miss") });
+    let mut cx = Context::from_waker(Waker::noop());
+
+    tokio::task::yield_now().await;
+    assert_eq!(Box::pin(hits(10)).as_mut().poll(&mut cx), Poll::Ready(Ok(values(0..10))));
+
+    let mut long = Box::pin(hits(1000));
+    assert!(long.as_mut().poll(&mut cx).is_pending());
+    assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+    assert_eq!(long.await, Ok(values(0..1000)));
 }
 
 /// Fails if batches wait for each other, or load an id twice.
