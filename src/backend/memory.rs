@@ -6,6 +6,7 @@ use std::{
     fmt,
     future::ready,
     num::NonZeroUsize,
+    slice,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -219,7 +220,7 @@ impl Backend for Memory {
     }
 
     async fn invalidate(&self, key: &Key) -> Result<(), BackendError> {
-        self.store().write(key, Write::REMOVAL);
+        self.store().write(slice::from_ref(key), Write::REMOVAL);
         Ok(())
     }
 
@@ -232,7 +233,7 @@ impl Backend for Memory {
         let (_, notices) = entry.slot.put(now, with_total(record.lifetimes), STATE_RETENTION);
         entry.keep(record, last_purge);
         store.send(key, notices, None);
-        store.invalidate_variants(key, None);
+        store.invalidate_variants(key, now, None);
         store.count_bytes(key, bytes);
         Ok(())
     }
@@ -350,7 +351,7 @@ impl Extras for Memory {
         keys: &'a [Key],
         write: Write,
     ) -> extras::Pending<'a, Option<Result<(), BackendError>>> {
-        keys.iter().for_each(|key| self.store().write(key, write));
+        self.store().write(keys, write);
         Box::pin(ready(Some(Ok(()))))
     }
 

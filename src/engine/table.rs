@@ -9,6 +9,7 @@ use std::{
 
 use tokio::sync::{Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     answer::Work,
@@ -116,7 +117,8 @@ impl<T> Table<T> {
 
     /// Locks the shard of a key. The variants of a key are in the same shard.
     fn shard(&self, key: &Key) -> MutexGuard<'_, Shard<T>> {
-        let shard = usize::from(key.primary_digest().0[0]) % SHARDS;
+        // Not its digest: a write in `Memory` needs no SHA-256 otherwise, which would be a third of its cost.
+        let shard = xxh3_64(key.primary().canonical()) as usize % SHARDS;
         lock(&self.shards[shard])
     }
 

@@ -18,7 +18,7 @@ use crate::{
         transport::Ports,
         written::StoreClock,
     },
-    key::{Digest, Key},
+    key::Key,
     protocol::{
         lease::{Inbox, RecordInfo},
         lock::Lock,
@@ -65,7 +65,7 @@ pub(super) struct Store {
     /// The number of new keys until expired ones are removed.
     pub(super) unswept: usize,
     /// The variants among the entries, by their primary key. Whatever removes entries calls `remove_empty_families`.
-    pub(super) families: HashMap<Digest, Vec<Key>>,
+    pub(super) families: HashMap<Key, Vec<Key>>,
     windows: Windows,
     pub(super) locks: LockTable,
     /// The permits of each limit. A member is a replica and its port.
@@ -159,7 +159,7 @@ impl Store {
             hash_map::Entry::Vacant(room) => {
                 self.unswept = self.unswept.saturating_sub(1);
                 if key.is_variant() {
-                    self.families.entry(key.primary_digest()).or_default().push(key.clone());
+                    self.families.entry(key.primary().clone()).or_default().push(key.clone());
                 }
                 room.insert(Entry::default())
             }
@@ -273,15 +273,18 @@ impl Store {
         });
     }
 
-    /// Applies a write to a key and its variants, and opens its window.
-    pub(super) fn write(&mut self, key: &Key, write: Write) {
+    /// Applies a write to keys and their variants, and opens their windows.
+    pub(super) fn write(&mut self, keys: &[Key], write: Write) {
         let now = self.now();
-        let mut unkept = Writes::default();
-        let writes = if write.window().is_zero() { &mut unkept } else { self.windows.open(key, now, write.window()) };
-        if writes.note(write.kind, now) {
-            let expiry = write.kind.expiry(now);
-            self.invalidate(key, expiry);
-            self.invalidate_variants(key, expiry);
+        let window = write.window();
+        let expiry = write.kind.expiry(now);
+        for key in keys {
+            let mut unkept = Writes::default();
+            let writes = if window.is_zero() { &mut unkept } else { self.windows.open(key, now, window) };
+            if writes.note(write.kind, now) {
+                self.invalidate(key, now, expiry);
+                self.invalidate_variants(key, now, expiry);
+            }
         }
     }
 
@@ -302,8 +305,7 @@ impl Store {
     }
 
     /// Ends the flight of a key. Its record is removed, unless there is an `expiry`.
-    fn invalidate(&mut self, key: &Key, expiry: Option<Expiry>) {
-        let now = self.now();
+    fn invalidate(&mut self, key: &Key, now: time::Instant<time::Store>, expiry: Option<Expiry>) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let notices = match expiry {
             Some(expiry) => {
@@ -319,11 +321,16 @@ impl Store {
     }
 
     /// Invalidates all variants in the order of their keys, so that a simulation with one seed always does the same.
-    pub(super) fn invalidate_variants(&mut self, primary: &Key, expiry: Option<Expiry>) {
-        let mut variants = self.families.get(&primary.digest()).cloned().unwrap_or_default();
+    pub(super) fn invalidate_variants(
+        &mut self,
+        primary: &Key,
+        now: time::Instant<time::Store>,
+        expiry: Option<Expiry>,
+    ) {
+        let mut variants = self.families.get(primary).cloned().unwrap_or_default();
         variants.sort_unstable_by(|one, other| one.canonical().cmp(other.canonical()));
         for variant in &variants {
-            self.invalidate(variant, expiry);
+            self.invalidate(variant, now, expiry);
         }
     }
 
