@@ -1,10 +1,11 @@
 //! The methods as which an application may treat a write.
 
 use http::{HeaderName, Method, request::Parts};
+use memchr::memmem;
 
 use super::{classify::is_unsafe, header_kind::HeaderKind, query::decoded};
 
-/// The most methods that count for one request, because each is compared with all rules.
+/// The most methods that count for one request, because the rules are searched for each.
 const MAX_METHODS: usize = 8;
 
 /// Returns the method of a request, and each writing method that a header such as `X-HTTP-Method-Override` or the query parameter
@@ -31,10 +32,9 @@ pub(crate) fn possible_methods(head: &Parts) -> Vec<Method> {
 pub(crate) fn has_method_field(content: &[u8]) -> bool {
     const NAME: &[u8] = b"_method";
 
-    let starts =
-        content.iter().enumerate().filter(|(_, byte)| **byte == b'_').map(|(start, _)| content.split_at(start));
+    let starts = memmem::find_iter(content, NAME).map(|start| content.split_at(start));
     let fields = starts.filter(|(before, _)| matches!(before.last(), None | Some(b'&' | b'"')));
-    fields.filter_map(|(_, field)| field.strip_prefix(NAME)).any(|rest| {
+    fields.map(|(_, field)| &field[NAME.len()..]).any(|rest| {
         let gap =
             rest.iter().take_while(|byte| matches!(byte, b'"' | b'=' | b':') || byte.is_ascii_whitespace()).count();
         let letters = rest[gap..].iter().take_while(|byte| byte.is_ascii_alphabetic());
