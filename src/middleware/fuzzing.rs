@@ -216,9 +216,12 @@ fn request_key((head, part): &(Parts, Vec<u8>)) -> Option<Key> {
 #[cfg(feature = "graphql")]
 pub fn content(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
+    let queries = graphql::Queries::default();
     let document = serde_json::json!({ "query": text }).to_string();
-    assert!(graphql::canonical_query(&document).ok().is_none_or(|key| json::canonical(&document) == Some(key)));
-    let key = graphql::canonical_query(text).ok().map(|key| key.trim_start_matches('\u{feff}').to_owned());
+    assert!(
+        graphql::canonical_query(&document, &queries).ok().is_none_or(|key| json::canonical(&document) == Some(key))
+    );
+    let key = graphql::canonical_query(text, &queries).ok().map(|key| key.trim_start_matches('\u{feff}').to_owned());
     assert!(key.is_none() || key == json::canonical(text.trim_start_matches('\u{feff}')));
 
     let Some(canonical) = json::canonical(text) else { return };

@@ -2,16 +2,26 @@
 
 use apollo_parser::{Parser, cst::Definition};
 use http::response::Parts;
+use memchr::memmem;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::json::{Members, canonical};
+use super::{
+    json::{Members, canonical},
+    memo::Memo,
+};
 use crate::semantics::shareable::is_multipart;
 
 /// The maximum depth of a document. Real documents are far less deep, and the parser needs stack for each level.
 const MAX_DEPTH: usize = 128;
 
 const BOM: &str = "\u{feff}";
+
+/// The name of the member with the errors of a response, in quotes.
+const ERRORS: &[u8] = br#""errors""#;
+
+/// The documents that are known to have only queries, as they are written in a request.
+pub(crate) type Queries = Memo<()>;
 
 /// What a request does. A document or a batch has the greatest effect of its operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,10 +36,15 @@ pub(crate) enum Effect {
 /// Returns the canonical form of a request or a batch that has only queries, or else its effect.
 ///
 /// All members are part of it, because a server may read any of them: the operation name, the variables, the extensions.
-pub(crate) fn canonical_query(content: &str) -> Result<String, Effect> {
+pub(crate) fn canonical_query(content: &str, queries: &Queries) -> Result<String, Effect> {
     let effect = |request: &Members<'_>| {
-        let document = request.get("query").and_then(|query| serde_json::from_str::<String>(query.get()).ok());
-        document.map_or(Effect::Unknown, |document| effect_of(&document))
+        let Some(text) = request.get("query").map(RawValue::get) else { return Effect::Unknown };
+        let check =
+            || match serde_json::from_str::<String>(text).map_or(Effect::Unknown, |document| effect_of(&document)) {
+                Effect::Query => Ok(()),
+                effect => Err(effect),
+            };
+        queries.get_or(text.as_bytes(), check).err().unwrap_or(Effect::Query)
     };
     match objects(content).and_then(|requests| requests.iter().map(effect).max()) {
         Some(Effect::Query) => {}
@@ -80,11 +95,26 @@ pub(crate) fn is_rejection(_: &Parts, body: &[u8]) -> bool {
 
 /// Returns whether a response, or one in a batch, has errors. Partial data counts too: its gaps would be cached with it.
 pub(crate) fn is_failure(head: &Parts, body: &[u8]) -> bool {
-    let body = String::from_utf8_lossy(body);
     if is_multipart(&head.headers) {
         // The parts of `@defer` and `@stream` nest their errors. A false positive only costs the caching.
-        return body.contains(r#""errors""#);
+        return memmem::find(body, ERRORS).is_some();
     }
+    may_have_errors(body) && has_errors(body)
+}
+
+/// Returns `false` if no object at any depth has errors. That is true of most responses, and far cheaper to find out than parsing.
+fn may_have_errors(body: &[u8]) -> bool {
+    let after = |text: &'static [u8]| memmem::find_iter(body, text).map(move |start| &body[start + text.len()..]);
+    let is_empty = |rest: &[u8]| {
+        let value = rest.strip_prefix(b":").unwrap_or_default().trim_ascii_start();
+        value.starts_with(b"null") || value.starts_with(b"[]")
+    };
+    // The only other way to spell the name is to escape a letter, from `\u0065` for "e" to `\u0073` for "s".
+    after(ERRORS).any(|rest| !is_empty(rest)) || after(br"\u00").any(|rest| matches!(rest, [b'6' | b'7', ..]))
+}
+
+fn has_errors(body: &[u8]) -> bool {
+    let body = String::from_utf8_lossy(body);
     objects(&body).is_some_and(|responses| responses.iter().any(|response| has_elements(response.get("errors"))))
 }
 
@@ -106,7 +136,13 @@ fn has_elements(member: Option<&RawValue>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn canonical_query(content: &str) -> Result<String, Effect> {
+        super::canonical_query(content, &Queries::default())
+    }
 
     fn request(document: &str) -> String {
         format!(r#"{{"query":{}}}"#, serde_json::to_string(document).unwrap())
@@ -150,6 +186,54 @@ mod tests {
             ["", "[]", "{}", r#"{"query":null}"#, r#"{"query":"{a}","query":"mutation{a}"}"#, r#"[[{"query":"{a}"}]]"#]
         {
             assert_eq!(canonical_query(content), Err(Effect::Unknown), "{content}");
+        }
+    }
+
+    /// Fails if a document is parsed again for other variables, or if one that may write is remembered as a query.
+    #[test]
+    fn only_queries_are_remembered() {
+        let queries = Queries::default();
+        for (document, is_known) in [("{ a }", true), ("mutation { a }", false), ("{ a", false)] {
+            let _ = super::canonical_query(&request(document), &queries);
+            let text = serde_json::to_string(document).unwrap();
+            assert_eq!(queries.get_or(text.as_bytes(), || Err(())).is_ok(), is_known, "{document}");
+        }
+    }
+
+    /// Fails if the usual responses without errors are parsed.
+    #[test]
+    fn response_without_errors_is_not_parsed() {
+        for body in [
+            r#"{"data":{"a":"no errors, \"errors\" \u003c\u00e9\n"}}"#,
+            r#"{"data":{},"errors":null}"#,
+            r#"{"data": {"a": {"errors": []}}, "errors": []}"#,
+        ] {
+            assert!(!may_have_errors(body.as_bytes()), "{body}");
+        }
+    }
+
+    proptest! {
+        /// Fails if the search overlooks errors that the parser finds.
+        #[test]
+        fn errors_are_found_in_any_spelling(
+            before in r#"("errors"|"\\"errors"|\{"errors":null\}|\{"errors":\[\]\}|"\\\\u00"|1)"#,
+            escaped in prop_oneof![Just(0), (0..6).prop_map(|letter| 1 << letter), 0..64],
+            is_capital: bool,
+            colon in "[ \n]?:[ \t]?",
+            errors in r#"(\[ ?\{\}\]|\[\[\]\]|\[null\]|"null"|\{\}|0)"#,
+            is_batch: bool,
+        ) {
+            let spell = |(at, letter): (usize, char)| match escaped >> at & 1 {
+                0 => letter.to_string(),
+                _ if is_capital => format!("\\u{:04X}", u32::from(letter)),
+                _ => format!("\\u{:04x}", u32::from(letter)),
+            };
+            let name: String = "errors".char_indices().map(spell).collect();
+            let response = format!(r#"{{"data":{before},"{name}"{colon}{errors}}}"#);
+            let body = if is_batch { format!(r#"[{{"errors":[]}},{response}]"#) } else { response };
+
+            let (head, ()) = http::Response::new(()).into_parts();
+            prop_assert!(is_failure(&head, body.as_bytes()), "{body}");
         }
     }
 

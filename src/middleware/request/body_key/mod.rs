@@ -4,6 +4,8 @@
 pub(crate) mod graphql;
 #[cfg(feature = "json")]
 pub(crate) mod json;
+#[cfg(feature = "json")]
+mod memo;
 
 use std::{fmt, sync::Arc};
 
@@ -24,6 +26,8 @@ use crate::{
 #[cfg(feature = "graphql")]
 use http::header::ACCEPT;
 
+#[cfg(feature = "json")]
+use self::memo::Memo;
 #[cfg(feature = "graphql")]
 use crate::key::KeyBuilder;
 #[cfg(feature = "json")]
@@ -46,21 +50,27 @@ const DESCRIPTIONS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_ENCODING, CONTENT_L
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct BodyKey {
-    kind: Kind,
+    kind: Arc<Kind>,
     max_body: usize,
 }
 
 /// The closure of [`BodyKey::by`].
 type Closure = dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync;
 
-#[derive(Clone)]
 enum Kind {
     Digest,
-    Closure(Arc<Closure>),
+    Closure(Box<Closure>),
     #[cfg(feature = "json")]
-    Json(Vec<(String, json::Pointer)>),
+    Json {
+        pointers: Vec<(String, json::Pointer)>,
+        keys: Memo<Key>,
+    },
+    /// `digests` has those of the canonical forms of whole requests. Requests that differ in their variables share one of `queries`.
     #[cfg(feature = "graphql")]
-    GraphQl,
+    GraphQl {
+        digests: Memo<[u8; 32], 16_384>,
+        queries: Box<graphql::Queries>,
+    },
 }
 
 /// A question about the head and the decoded body of a response.
@@ -82,7 +92,7 @@ pub(crate) enum NoKey {
 
 impl BodyKey {
     fn new(kind: Kind) -> Self {
-        Self { kind, max_body: 64 << 10 }
+        Self { kind: Arc::new(kind), max_body: 64 << 10 }
     }
 
     /// Keys requests by their whole body, and treats all of them as read-only.
@@ -100,7 +110,7 @@ impl BodyKey {
     /// let by_first_line = BodyKey::by(|_, content| content.split(|&byte| byte == b'\n').next().map(<[u8]>::to_vec));
     /// ```
     pub fn by<T: AsRef<[u8]>>(key: impl Fn(&Parts, &[u8]) -> Option<T> + Send + Sync + 'static) -> Self {
-        Self::new(Kind::Closure(Arc::new(move |head, content| key(head, content).map(|key| key.as_ref().to_vec()))))
+        Self::new(Kind::Closure(Box::new(move |head, content| key(head, content).map(|key| key.as_ref().to_vec()))))
     }
 
     /// Keys requests by the values at these JSON pointers ([RFC 6901]), and treats all requests with a JSON body as read-only.
@@ -113,6 +123,9 @@ impl BodyKey {
     /// logs a warning, because a pointer is probably misspelt.
     ///
     /// Spell the pointers as clients send them. The layer cannot detect one misspelt pointer among several.
+    ///
+    /// The keys of up to 4,096 recent bodies are remembered, so a body that repeats byte for byte is not parsed again. That takes
+    /// about 1 MB with one pointer, and no body is kept.
     ///
     /// For owned pointers, pass `pointers.iter().map(String::as_str)`.
     ///
@@ -133,7 +146,8 @@ impl BodyKey {
             Some(pointer) => (text.to_owned(), pointer),
             None => panic!("`BodyKey::json`: {text:?} is not a JSON pointer such as \"/page\""),
         };
-        Self::new(Kind::Json(pointers.into_iter().map(|text| pointer(text.as_ref())).collect()))
+        let pointers = pointers.into_iter().map(|text| pointer(text.as_ref())).collect();
+        Self::new(Kind::Json { pointers, keys: Memo::default() })
     }
 
     /// Keys [GraphQL] requests by their document, variables and `Accept` header. A request is read-only if all operations in its
@@ -148,10 +162,13 @@ impl BodyKey {
     ///
     /// A response with `errors` counts as a [failure](super::super::SingleflightLayer::failure_if), even for a `GET`.
     ///
+    /// Up to 16,384 recent requests and 4,096 documents are remembered, so that they are not parsed again. That takes less than
+    /// 2 MB, because only their hashes are kept.
+    ///
     /// [GraphQL]: https://graphql.github.io/graphql-over-http/draft/
     #[cfg(feature = "graphql")]
     pub fn graphql() -> Self {
-        Self::new(Kind::GraphQl)
+        Self::new(Kind::GraphQl { digests: Memo::default(), queries: Box::default() })
     }
 
     /// Sets the maximum size of the request body. A larger request has no key. Default: 64 KiB.
@@ -171,18 +188,18 @@ impl BodyKey {
 
     /// Returns the check for failures that the protocol reports with a successful status.
     pub(crate) fn failure_check(&self) -> Option<ResponseCheck> {
-        match self.kind {
+        match *self.kind {
             #[cfg(feature = "graphql")]
-            Kind::GraphQl => Some(graphql::is_failure),
+            Kind::GraphQl { .. } => Some(graphql::is_failure),
             _ => None,
         }
     }
 
     /// Returns the check for a response which shows that an unclassified request has changed nothing.
     pub(crate) fn rejection_check(&self) -> Option<ResponseCheck> {
-        match self.kind {
+        match *self.kind {
             #[cfg(feature = "graphql")]
-            Kind::GraphQl => Some(graphql::is_rejection),
+            Kind::GraphQl { .. } => Some(graphql::is_rejection),
             _ => None,
         }
     }
@@ -199,18 +216,18 @@ impl BodyKey {
 
     /// Returns whether a request counts as a read whatever its body is.
     pub(crate) fn accepts_any_content(&self) -> bool {
-        matches!(self.kind, Kind::Digest)
+        matches!(*self.kind, Kind::Digest)
     }
 
     /// Returns whether every request that has a valid body counts as a read.
     pub(crate) fn knows_no_writes(&self) -> bool {
-        match self.kind {
+        match *self.kind {
             Kind::Digest => true,
             #[cfg(feature = "json")]
-            Kind::Json(_) => true,
+            Kind::Json { .. } => true,
             Kind::Closure(_) => false,
             #[cfg(feature = "graphql")]
-            Kind::GraphQl => false,
+            Kind::GraphQl { .. } => false,
         }
     }
 
@@ -227,7 +244,7 @@ impl BodyKey {
 impl Kind {
     fn key(&self, head: &Parts, content: &[u8]) -> Result<Key, NoKey> {
         #[cfg(feature = "json")]
-        let text = || str::from_utf8(content).ok().filter(|_| !head.headers.contains_key(CONTENT_ENCODING));
+        let text = || str::from_utf8(content).map_err(|_| NoKey::Unknown);
         match self {
             Self::Digest => Ok(Key::builder("digest").part(Sha256::digest(content)).finish()),
             Self::Closure(key) => {
@@ -235,8 +252,10 @@ impl Kind {
                 Ok(Key::builder("closure").part(Sha256::digest(key)).finish())
             }
             #[cfg(feature = "json")]
-            Self::Json(pointers) => {
-                let text = text().ok_or(NoKey::Unknown)?;
+            _ if head.headers.contains_key(CONTENT_ENCODING) => Err(NoKey::Unknown),
+            #[cfg(feature = "json")]
+            Self::Json { pointers, keys } => keys.get_or(content, || {
+                let text = text()?;
                 let mut key = Key::builder("json");
                 // Without pointers, the application has asked for one key.
                 let mut has_match = pointers.is_empty();
@@ -245,16 +264,17 @@ impl Kind {
                     has_match |= value.is_some();
                     key = key.part(pointer).group(value.iter().map(|value| digest(value)));
                 }
-                if has_match { Ok(key.finish()) } else { Err(NoKey::NoMatch) }
-            }
+                if has_match { Ok(key.finish_compact()) } else { Err(NoKey::NoMatch) }
+            }),
             #[cfg(feature = "graphql")]
-            Self::GraphQl => {
-                let query = graphql::canonical_query(text().ok_or(NoKey::Unknown)?).map_err(|effect| match effect {
-                    graphql::Effect::Mutation => NoKey::Write,
-                    graphql::Effect::Subscription => NoKey::Read,
-                    _ => NoKey::Unknown,
+            Self::GraphQl { digests, queries } => {
+                let request = digests.get_or(content, || match graphql::canonical_query(text()?, queries) {
+                    Ok(request) => Ok(digest(&request)),
+                    Err(graphql::Effect::Mutation) => Err(NoKey::Write),
+                    Err(graphql::Effect::Subscription) => Err(NoKey::Read),
+                    Err(_) => Err(NoKey::Unknown),
                 })?;
-                let key = Key::builder("graphql").part(digest(&query));
+                let key = Key::builder("graphql").part(request);
                 // It decides whether errors have the status 200, and few servers send `Vary: Accept`.
                 let accepts = head.headers.get_all(ACCEPT).iter();
                 Ok(accepts.fold(key, KeyBuilder::part).finish())
@@ -265,8 +285,8 @@ impl Kind {
 
 /// Keeps keys short, whatever they are made of.
 #[cfg(feature = "json")]
-fn digest(text: &str) -> impl AsRef<[u8]> + use<> {
-    Sha256::digest(text.as_bytes())
+fn digest(text: &str) -> [u8; 32] {
+    Sha256::digest(text.as_bytes()).into()
 }
 
 impl fmt::Debug for Kind {
@@ -275,9 +295,39 @@ impl fmt::Debug for Kind {
             Self::Digest => f.write_str("Digest"),
             Self::Closure(_) => f.write_str("Closure"),
             #[cfg(feature = "json")]
-            Self::Json(pointers) => f.debug_list().entries(pointers.iter().map(|(pointer, _)| pointer)).finish(),
+            Self::Json { pointers, .. } => f.debug_list().entries(pointers.iter().map(|(pointer, _)| pointer)).finish(),
             #[cfg(feature = "graphql")]
-            Self::GraphQl => f.write_str("GraphQl"),
+            Self::GraphQl { .. } => f.write_str("GraphQl"),
+        }
+    }
+}
+
+#[cfg(all(test, feature = "graphql"))]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    /// Fails if a remembered body hides a header, or a mutation beside a remembered query.
+    #[test]
+    fn remembered_body_has_the_key_of_a_new_one() {
+        let query = r#"{"query":"{a}"}"#;
+        let requests = [
+            (query, ("accept", "application/json")),
+            (query, ("accept", "application/graphql-response+json")),
+            (query, ("content-type", "text/plain")),
+            (query, ("content-encoding", "gzip")),
+            (r#"{"query":"{a}","variables":{"x":1}}"#, ("accept", "*/*")),
+            (r#"{"query":"mutation{a}"}"#, ("accept", "*/*")),
+            (r#"[{"query":"{a}"},{"query":"mutation{a}"}]"#, ("accept", "*/*")),
+        ];
+        for new in [BodyKey::graphql, || BodyKey::json(["/query"])] {
+            let used = new();
+            for (content, (name, line)) in requests.repeat(2) {
+                let (head, ()) = Request::post("/").header(name, line).body(()).unwrap().into_parts();
+                let key = |body_key: &BodyKey| format!("{:?}", body_key.of(&head, &content.into()));
+                assert_eq!(key(&used), key(&new()), "{content} with {name}: {line}");
+            }
         }
     }
 }
