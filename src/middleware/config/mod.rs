@@ -2,6 +2,7 @@
 
 pub(super) mod family;
 pub(super) mod invalidation;
+mod pattern_index;
 pub(super) mod rule;
 pub(super) mod rule_pattern;
 pub(super) mod rules;

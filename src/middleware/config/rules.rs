@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use http::{Method, request::Parts};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{rule::Rule, rule_pattern::RulePattern};
+use super::{pattern_index::PatternIndex, rule::Rule, rule_pattern::RulePattern};
 use crate::{
     backend::Tag,
     key::Key,
@@ -44,8 +44,11 @@ pub(crate) struct Rules {
     /// The rules come from different layers, so one may be relative to a nested router that the layer of its target does not see.
     pub(super) spans_routers: bool,
     rules: Vec<Rule>,
+    /// The positions in `rules`, by the pattern of the write.
+    rule_index: PatternIndex,
     /// The distinct targets of all rules.
     targets: Vec<Target>,
+    target_index: PatternIndex,
 }
 
 /// A route that a rule outdates.
@@ -62,9 +65,11 @@ impl Rules {
             let bound = read.names().filter(|name| rule.binds(read, name));
             let target = Target { pattern: read.clone(), bound: bound.map(str::to_owned).collect() };
             if !self.targets.contains(&target) {
+                self.target_index.insert(read, self.targets.len());
                 self.targets.push(target);
             }
         }
+        self.rule_index.insert(&rule.write.written, self.rules.len());
         self.rules.push(rule);
     }
 
@@ -120,22 +125,23 @@ impl Rules {
     }
 
     fn add_target_tags(&self, layer: &str, paths: Paths<'_>, tags: &mut Vec<Tag>) {
+        if self.targets.is_empty() {
+            return;
+        }
+
         self.for_each_view(paths, |prefix, path| {
-            for Target { pattern, bound } in &self.targets {
+            self.target_index.for_each_candidate(path, |position| {
+                let Target { pattern, bound } = &self.targets[position];
                 if let Some(mut parameters) = pattern.covers(path) {
                     parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
                     tags.push(target_tag(layer, prefix, pattern, &parameters));
                 }
-            }
+            });
         });
     }
 
     /// Calls `visit` with each path of a read that targets are compared with, after the prefix that their tags then have.
     pub(super) fn for_each_view(&self, paths: Paths<'_>, mut visit: impl FnMut(&[u8], &[u8])) {
-        if self.targets.is_empty() {
-            return;
-        }
-
         paths.normalized().for_each(|path| visit(b"", &path));
         if self.spans_routers {
             let path = normalized(paths.sent);
@@ -159,14 +165,25 @@ impl Rules {
                 && paths.normalized().any(|path| pattern.captures(&path).is_some())
                 && whole_route(head).is_none_or(is_same)
         };
-        possible_methods(head).iter().all(|method| self.rules.iter().any(|rule| names(rule, method)))
+        possible_methods(head).iter().all(|method| self.candidates(paths).any(|rule| names(rule, method)))
+    }
+
+    /// Returns the rules that may apply to a write, in the order in which they were added.
+    fn candidates(&self, paths: Paths<'_>) -> impl Iterator<Item = &Rule> + use<'_> {
+        let mut positions = Vec::new();
+        for path in paths.normalized() {
+            self.rule_index.for_each_candidate(&path, |position| positions.push(position));
+        }
+        positions.sort_unstable();
+        positions.dedup();
+        positions.into_iter().map(|position| &self.rules[position])
     }
 
     /// Returns the rules whose targets a write purges.
     pub(crate) fn matching(&self, head: &Parts) -> impl Iterator<Item = &Rule> {
         let paths = Paths::of(head);
         let matches = move |rule: &&Rule| paths.normalized().any(|path| rule.covers(&head.method, &path).is_some());
-        self.rules.iter().filter(matches)
+        self.candidates(paths).filter(matches)
     }
 
     /// Returns the tags that the rules for a write purge, or `None` if none matches.
@@ -174,7 +191,7 @@ impl Rules {
         let prefix = self.spans_routers.then(|| paths.nest_prefix()).flatten();
         let mut tags: Option<Vec<Tag>> = None;
         for path in paths.normalized() {
-            for rule in &self.rules {
+            for rule in self.candidates(paths) {
                 let Some(parameters) = rule.covers(method, &path) else { continue };
                 let tags = tags.get_or_insert_default();
                 for read in rule.reads.iter().flat_map(RulePattern::readings) {
@@ -259,9 +276,7 @@ mod tests {
     /// Fails if each segment of a client's path costs a pass over that path.
     #[test]
     fn long_path_has_few_views() {
-        let pattern = RoutePattern::of_route("/files/{*rest}").unwrap();
-        let rules =
-            Rules { spans_routers: true, targets: vec![Target { pattern, bound: Vec::new() }], ..Rules::default() };
+        let rules = Rules { spans_routers: true, ..Rules::default() };
         let path = "/files".repeat(10_000);
 
         let mut bytes = 0;

@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 
 use http::{Method, request::Parts};
 
-use super::{rule::Rule, rule_pattern::RulePattern, rules::Rules};
+use super::{pattern_index::PatternIndex, rule::Rule, rule_pattern::RulePattern, rules::Rules};
 use crate::middleware::request::{
     paths::Paths,
+    route_pattern::RoutePattern,
     target::{mount, path_below},
 };
 
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     rules: Vec<Surveyed>,
-    /// The targets that no request has matched.
-    unmatched: Vec<RulePattern>,
+    /// The positions in `rules`, by the patterns of the write and of the targets.
+    index: PatternIndex,
     /// The prefixes of the nested routers that contain a layer, as the application has declared them.
     mounts: BTreeSet<Box<str>>,
 }
@@ -24,13 +25,19 @@ struct Surveyed {
     rule: Rule,
     /// A request has matched the write or a target.
     has_matched: bool,
+    /// The targets that no request has matched.
+    unmatched: Vec<RulePattern>,
 }
 
 impl Survey {
     /// Starts again with other rules.
     pub(super) fn restart(&mut self, rules: &Rules) {
-        self.rules = rules.all().iter().map(|rule| Surveyed { rule: rule.clone(), has_matched: false }).collect();
-        self.unmatched = rules.all().iter().flat_map(|rule| &rule.reads).cloned().collect();
+        let surveyed = |rule: &Rule| Surveyed { rule: rule.clone(), has_matched: false, unmatched: rule.reads.clone() };
+        self.rules = rules.all().iter().map(surveyed).collect();
+        self.index = PatternIndex::default();
+        for (position, rule) in rules.all().iter().enumerate() {
+            rule.patterns().for_each(|pattern| self.index.insert(&pattern.written, position));
+        }
     }
 
     /// Notes the patterns that a request matches. Any method shows that their route exists.
@@ -39,23 +46,36 @@ impl Survey {
             self.mounts.insert(mount.into());
         }
 
-        let paths = Paths::of(head);
-        for path in paths.normalized() {
-            for Surveyed { rule, has_matched } in self.rules.iter_mut().filter(|rule| !rule.has_matched) {
-                *has_matched = rule.patterns().any(|pattern| pattern.covers(&path).is_some());
-            }
-        }
-        rules.for_each_view(paths, |_, path| self.unmatched.retain(|target| target.covers(path).is_none()));
+        rules.for_each_view(Paths::of(head), |prefix, path| {
+            self.index.for_each_candidate(path, |position| {
+                let Surveyed { rule, has_matched, unmatched } = &mut self.rules[position];
+                if !*has_matched && prefix.is_empty() {
+                    *has_matched = rule.patterns().any(|pattern| pattern.covers(path).is_some());
+                }
+                unmatched.retain(|target| target.covers(path).is_none());
+            });
+        });
     }
 
     /// Returns whether no request has matched a target.
     pub(crate) fn is_unmatched(&self, target: &RulePattern) -> bool {
-        self.unmatched.contains(target)
+        let mut is_unmatched = false;
+        self.index.for_each_candidate(&target.written.shape(), |position| {
+            is_unmatched |= self.rules[position].unmatched.contains(target);
+        });
+        is_unmatched
     }
 
     /// Returns the write pattern of a rule that has matched nothing, and that would name `route` if it had a prefix.
     pub(crate) fn rule_without_prefix(&self, method: &Method, route: &str) -> Option<String> {
-        let idle = self.rules.iter().filter(|surveyed| !surveyed.has_matched && surveyed.rule.has_method(method));
+        let shape = RoutePattern::of_route(route)?.shape();
+        let mut positions = BTreeSet::new();
+        for start in memchr::memchr_iter(b'/', &shape) {
+            self.index.for_each_candidate(&shape[start..], |position| positions.extend([position]));
+        }
+
+        let candidates = positions.into_iter().map(|position| &self.rules[position]);
+        let idle = candidates.filter(|surveyed| !surveyed.has_matched && surveyed.rule.has_method(method));
         let mut writes = idle.map(|surveyed| &surveyed.rule.write.written);
         writes.find(|write| has_word(write.text()) && write.ends(route)).map(|write| write.text().into())
     }
