@@ -47,6 +47,7 @@ use self::{
     managed_connection::{ManagedConnection, OpenConnection},
 };
 use super::{error::Failure, local::Awaited, script::ScriptCall};
+use crate::backend::ErrorKind;
 
 /// A connection for commands, with the health of its server.
 #[derive(Clone, Debug)]
@@ -193,7 +194,7 @@ impl Connection {
             (reply, after_reply) = self.script(None, call.by_source(), after).await?;
         }
 
-        let replies = (checked(reply)?, checked(after_reply)?);
+        let replies = (checked(reply)?, checked_after_script(after_reply)?);
         if !is_expected {
             self.identity.has_run(generation, call.hash());
         }
@@ -230,6 +231,14 @@ fn checked(reply: Value) -> Result<Value, Failure> {
     server_error(&reply).map_or(Ok(reply), Err)
 }
 
+/// Like [`checked`], but a refusal must not suggest that nothing has happened: the script before this command has run.
+fn checked_after_script(reply: Value) -> Result<Value, Failure> {
+    checked(reply).map_err(|failure| match failure.kind {
+        ErrorKind::Refused => Failure { kind: ErrorKind::Unknown, ..failure },
+        _ => failure,
+    })
+}
+
 /// Like [`checked`], but a key of another type counts as missing: no version of this crate wrote it.
 fn nil_for_other_type(reply: Value) -> Result<Value, Failure> {
     match &reply {
@@ -242,5 +251,17 @@ fn server_error(reply: &Value) -> Option<Failure> {
     match reply {
         Value::ServerError(error) => Some(Failure::of_server(error.clone())),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the caller would not undo a script because the server has refused the command after it.
+    #[test]
+    fn refusal_after_a_script_leaves_its_outcome_unknown() {
+        let busy = redis::parse_redis_value(b"-BUSY running a script\r\n").unwrap();
+        assert_eq!(checked_after_script(busy).unwrap_err().kind, ErrorKind::Unknown);
     }
 }
