@@ -97,3 +97,38 @@ async fn multipart_fingerprint_of_an_earlier_request_matches_nothing() {
     server.run::<()>(&["HSET", &entry, "r", "another request"]).await;
     handler.send(&layer, upload("two")).await.assert_problem(422, "key-reused");
 }
+
+/// Fails if a replay takes a second round trip, or if its response passes through Lua.
+#[tokio::test(start_paused = true)]
+async fn replay_reads_its_response_beside_the_script() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    let layer = layer(proxy.connect().await);
+    let handler = Handler::quick();
+    let replay = handler.send(&layer, payment("a")).await.replayed();
+
+    let round_trips = proxy.exchanges();
+    assert_eq!(handler.send(&layer, payment("a")).await, replay);
+    assert_eq!(proxy.exchanges() - round_trips, 1);
+
+    server.flush_scripts();
+    proxy.rewrite_scripts("local reply\nif", "if stored_response then return { MISMATCH } end\nlocal reply\nif");
+    assert_eq!(handler.send(&layer, payment("a")).await, replay);
+    assert!(proxy.traffic().iter().any(|traffic| traffic.rewritten_scripts > 0));
+}
+
+/// Fails if a retry receives the response of another request that has taken over its key between the script and the read.
+#[tokio::test(start_paused = true)]
+async fn replay_ignores_a_response_that_was_replaced_after_the_script() {
+    let server = Server::start();
+    let proxy = server.proxy();
+    proxy.rewrite_scripts(
+        "  return { ENDED, stored_hash }",
+        "  redis.call('HSET', entry_key, REQUEST_HASH, 'another request') return { ENDED, stored_hash }",
+    );
+    let layer = layer(proxy.connect().await);
+    let handler = Handler::quick();
+    handler.send(&layer, payment("a")).await;
+
+    handler.send(&layer, payment("a")).await.assert_problem(422, "key-reused");
+}

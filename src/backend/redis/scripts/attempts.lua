@@ -12,7 +12,8 @@ local channel_prefix = ARGV[7]
 local digest = ARGV[8]
 local multipart_hash = ARGV[9] -- the hash of the request without its multipart boundary, or empty
 local checks_policy = ARGV[10] == '1'
-local response = ARGV[11]      -- nil if there is none
+local skips_response = ARGV[11] == '1' -- the caller reads the stored response itself, because Lua would hash each byte
+local response = ARGV[12]      -- nil if there is none
 
 -- A reply is a list of one of these codes and its values.
 local UNUSED = 0
@@ -21,6 +22,7 @@ local RUNNING = 2
 local COMPLETED = 3 -- response
 local UNKNOWN = 4   -- fence
 local MISMATCH = 5
+local ENDED = 6     -- the hash of the request; with `skips_response`, for what may be COMPLETED or UNKNOWN
 -- A new key that the eviction policy rules out receives the name of that policy instead.
 
 local now = server_time()
@@ -32,8 +34,8 @@ if expires_at and expires_at <= now and not has_ttl then
 end
 
 local stored_hash, stored_response, stored_owner, deadline, fence, is_rerun, followers, withdrawn, stored_multipart =
-  unpack(redis.call('HMGET', entry_key,
-    REQUEST_HASH, RESPONSE, OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH))
+  unpack(redis.call('HMGET', entry_key, REQUEST_HASH, skips_response and NO_FIELD or RESPONSE,
+    OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH))
 fence, followers, withdrawn = tonumber(fence or 0), followers or '', withdrawn or ''
 
 -- A retry that differs only in its multipart boundary is the same request. MULTIPART_HASH begins with the hash of its
@@ -47,6 +49,8 @@ if not stored_hash then
   reply = { UNUSED }
 elseif owner ~= '' and stored_hash ~= request_hash then
   reply = { MISMATCH }
+elseif skips_response and not stored_owner then
+  return { ENDED, stored_hash }
 elseif stored_response then
   reply = { COMPLETED, stored_response }
 elseif stored_owner == owner then

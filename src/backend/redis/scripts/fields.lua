@@ -40,7 +40,7 @@ local RESULT_FENCE = 'af'      -- the copy is valid while FENCE has this value, 
 -- The entry of an idempotency key. It also has FENCE, OWNER, DEADLINE, FOLLOWERS and EXPIRES_AT.
 local REQUEST_HASH = 'r'       -- the hash of the request, which marks the key as used
 local MULTIPART_HASH = 'm'     -- REQUEST_HASH, followed by the hash of the request without its multipart boundary
-local RESPONSE = 'b'           -- the stored response
+local RESPONSE = 'b'           -- the stored response; attempts.rs names this field and REQUEST_HASH too
 local RERUN = 'u'              -- '1' if an earlier attempt may have had an effect
 local WITHDRAWN_OWNERS = 'x'   -- the last 16 owners that have withdrawn, each followed by a space
 
