@@ -1,5 +1,7 @@
 //! Request headers that may change the response, recognized by their names.
 
+use std::mem;
+
 use http::{HeaderName, header};
 
 /// The meaning of a request header, as far as its name reveals it.
@@ -157,20 +159,21 @@ fn is_harmless(name: &str) -> bool {
 
 fn identifies_user(name: &str) -> bool {
     let name = name.as_bytes();
-    let letters = || name.iter().enumerate().filter(|(_, letter)| **letter != b'-');
-    letters().zip(letters().skip(1)).any(|((start, first), (_, second))| {
-        let first = usize::from(first.wrapping_sub(b'a'));
-        let second = 1_u32.checked_shl(u32::from(second.wrapping_sub(b'a'))).unwrap_or(0);
-        SECOND_LETTERS.get(first).is_some_and(|letters| letters & second != 0)
-            && WORDS[first].iter().any(|word| {
-                // Otherwise `Ot-Tracer-TraceId` would contain `cert`, and `X-Android-Client` `oidc`.
-                let may_have_hyphen = word.len() > 4 || start == 0 || name[start - 1] == b'-';
-                if may_have_hyphen {
-                    begins_with(&name[start..], word)
-                } else {
-                    name[start..].starts_with(word.as_bytes())
-                }
-            })
+    let has_word = |start: usize| {
+        WORDS[usize::from(name[start] - b'a')].iter().any(|word| {
+            // Otherwise `Ot-Tracer-TraceId` would contain `cert`, and `X-Android-Client` `oidc`.
+            let may_have_hyphen = word.len() > 4 || start == 0 || name[start - 1] == b'-';
+            if may_have_hyphen { begins_with(&name[start..], word) } else { name[start..].starts_with(word.as_bytes()) }
+        })
+    };
+
+    // The position of the previous letter, and the letters that can follow it in a word.
+    let mut previous = (0, 0);
+    name.iter().enumerate().filter(|(_, letter)| **letter != b'-').any(|(at, letter)| {
+        let letter = letter.wrapping_sub(b'a');
+        let next = SECOND_LETTERS.get(usize::from(letter)).copied().unwrap_or(0);
+        let (start, expected) = mem::replace(&mut previous, (at, next));
+        letter < 26 && expected >> letter & 1 == 1 && has_word(start)
     })
 }
 
@@ -254,15 +257,15 @@ fn contains_target(name: &str) -> bool {
                 | "wl-proxy-ssl"
         );
     };
-    let last = rest.rsplit_once('-').map_or(rest, |(_, last)| last);
+    let last = rest.bytes().rposition(|byte| byte == b'-').map_or(rest, |hyphen| &rest[hyphen + 1..]);
     if matches!(last, "host" | "https" | "path" | "prefix" | "proto" | "scheme" | "ssl" | "uri" | "url") {
         return true;
     }
     let is_original = ["forwarded-", "original-", "envoy-original-"].iter().any(|start| rest.starts_with(start));
     // The address of the client is not part of the target.
-    let is_address = last == "for" || rest.contains("-client-");
+    let is_address = || last == "for" || rest.contains("-client-");
     matches!(rest, "forwarded" | "http-destinationurl" | "http-host-override" | "script-name")
-        || (is_original && !is_address)
+        || (is_original && !is_address())
 }
 
 /// Returns a line of `Forwarded` without the addresses of clients and proxies.

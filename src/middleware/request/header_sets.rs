@@ -9,7 +9,7 @@ use std::{
 };
 
 use http::HeaderName;
-use quick_cache::sync::Cache;
+use quick_cache::{Weighter, sync::Cache};
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,9 +19,9 @@ use crate::engine::Recent;
 /// After this many values in a row that were all new, a header counts as unique to each request.
 pub(crate) const MAX_NEW_VALUES: u32 = 100;
 
-/// The number and the greatest length of the sets whose hashes are remembered.
+/// The number and the greatest length of the sets whose hashes are remembered. A long set counts as one for each KiB.
 const MAX_SETS: usize = 2048;
-const MAX_LENGTH: usize = 1024;
+const MAX_LENGTH: usize = 16 << 10;
 
 /// The hash of the headers of a request. It is a part of stored keys, so it must not change.
 pub(super) type SetHash = [u8; 32];
@@ -36,7 +36,7 @@ pub(super) struct UniqueValue;
 #[derive(Default)]
 pub(crate) struct HeaderSets {
     /// A browser's headers take longer to hash than the rest of a hit.
-    sets: OnceLock<Cache<Box<[u8]>, Arc<KnownSet>>>,
+    sets: OnceLock<Cache<Box<[u8]>, Arc<KnownSet>, ByKibibytes>>,
     /// The hashes of lines.
     values: Recent<u64, (), 8192>,
     /// By the hash of a name.
@@ -46,6 +46,15 @@ pub(crate) struct HeaderSets {
 struct KnownSet {
     hash: SetHash,
     streaks: Vec<Arc<Streak>>,
+}
+
+#[derive(Clone)]
+struct ByKibibytes;
+
+impl Weighter<Box<[u8]>, Arc<KnownSet>> for ByKibibytes {
+    fn weight(&self, set: &Box<[u8]>, _: &Arc<KnownSet>) -> u64 {
+        set.len().div_ceil(1024).max(1) as u64
+    }
 }
 
 /// The number of new values of a header since its last repeat. It stays at the limit, because a client's retry repeats even an id.
@@ -88,7 +97,7 @@ impl HeaderSet {
 impl HeaderSets {
     /// Counts the values of a request, and returns their hash.
     pub(super) fn hash(&self, set: &HeaderSet) -> Result<SetHash, UniqueValue> {
-        let sets = self.sets.get_or_init(|| Cache::new(MAX_SETS));
+        let sets = self.sets.get_or_init(|| Cache::with_weighter(MAX_SETS, MAX_SETS as u64, ByKibibytes));
         if let Some(known) = sets.get(set.0.as_slice()) {
             known.streaks.iter().for_each(|streak| streak.end());
             return Ok(known.hash);
@@ -160,5 +169,22 @@ impl Streak {
 impl fmt::Debug for HeaderSets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HeaderSets").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a request with many headers is hashed on each hit, or if long sets take more memory than short ones.
+    #[test]
+    fn long_sets_are_remembered_within_the_same_memory() {
+        let seen = HeaderSets::default();
+        for number in 0..MAX_SETS / 2 {
+            let mut set = HeaderSet::new();
+            set.add(&HeaderName::from_static("x-url"), |value| value.extend(format!("{number:4000}").bytes()));
+            assert!(seen.hash(&set).is_ok());
+        }
+        assert!((1..=MAX_SETS / 4).contains(&seen.sets.get().unwrap().len()));
     }
 }

@@ -83,9 +83,9 @@ fn name(pair: &[u8]) -> Option<&[u8]> {
 
 /// Returns whether a cookie has this name. `*` at the end stands for any suffix.
 fn is_named(name: &[u8], pattern: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix.as_bytes()) && name.iter().all(is_octet),
-        None => name == pattern.as_bytes(),
+    match pattern.as_bytes() {
+        [prefix @ .., b'*'] => name.starts_with(prefix) && name.iter().all(is_octet),
+        whole => name == whole,
     }
 }
 
