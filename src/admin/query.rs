@@ -19,7 +19,7 @@ const MAX_PATH: usize = 8192;
 pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
     let mut pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let (_, value) = pairs.find(|(other, _)| *other == name)?;
-    String::from_utf8(decoded(value.as_bytes()).collect()).ok()
+    String::from_utf8(decoded(value.as_bytes()).into_owned()).ok()
 }
 
 /// Returns the address of the page that `action` names, such as `lookup=/products/7&host=shop.example`.

@@ -209,7 +209,7 @@ pub(crate) fn redirect_tag(key: &Key) -> Tag {
 pub(crate) fn parent_tags(key: &Key, path: &str) -> impl Iterator<Item = Tag> {
     let parents = path.match_indices('/').skip(1).take(MAX_DEPTH).map(|(end, _)| &path.as_bytes()[..end]);
     // No tag in a header contains a zero.
-    parents.map(|parent| tag_of_host(key, &[0].into_iter().chain(decoded(parent)).collect::<Vec<_>>()))
+    parents.map(|parent| tag_of_host(key, &[&[0][..], &decoded(parent)].concat()))
 }
 
 /// Returns the tag of all paths below this one.

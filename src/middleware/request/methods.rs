@@ -11,15 +11,17 @@ const MAX_METHODS: usize = 8;
 /// Returns the method of a request, and each writing method that a header such as `X-HTTP-Method-Override` or the query parameter
 /// `_method` names. All of them count, because the layer cannot know which overrides the application obeys.
 pub(crate) fn possible_methods(head: &Parts) -> Vec<Method> {
-    let overrides =
-        |name: &HeaderName| name.as_str().contains("method") && HeaderKind::of(name) == HeaderKind::Override;
+    let overrides = |name: &HeaderName| {
+        name.as_str().starts_with('x')
+            && name.as_str().contains("method")
+            && HeaderKind::of(name) == HeaderKind::Override
+    };
     let lines = head.headers.iter().filter(|(name, _)| overrides(name)).map(|(_, line)| line.as_bytes().to_vec());
     let pairs = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    let parameters =
-        pairs.filter(|(name, _)| decoded(name.as_bytes()).map(|byte| byte.to_ascii_lowercase()).eq(*b"_method"));
+    let parameters = pairs.filter(|(name, _)| decoded(name.as_bytes()).eq_ignore_ascii_case(b"_method"));
 
     let mut methods = vec![head.method.clone()];
-    for list in lines.chain(parameters.map(|(_, value)| decoded(value.as_bytes()).collect())) {
+    for list in lines.chain(parameters.map(|(_, value)| decoded(value.as_bytes()).into_owned())) {
         for name in list.to_ascii_uppercase().split(|byte| *byte == b',') {
             let method = Method::from_bytes(name.trim_ascii()).ok().filter(|_| methods.len() < MAX_METHODS);
             methods.extend(method.filter(|method| is_unsafe(method) && !methods.contains(method)));

@@ -1,6 +1,6 @@
 //! The parameters of a query.
 
-use std::iter::once;
+use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
 
@@ -38,7 +38,7 @@ impl<'a> SelectedQuery<'a> {
     }
 
     pub(super) fn sort(&mut self) {
-        self.0.sort_by_cached_key(|parameter| decoded(name(parameter.pair).as_bytes()).collect::<Vec<_>>());
+        self.0.sort_by_cached_key(|parameter| name(parameter.pair));
     }
 
     /// Returns the query as it appears in the key.
@@ -54,29 +54,28 @@ impl<'a> SelectedQuery<'a> {
 
 /// Ranks the best of the names that match a parameter: a whole name, or else the longest prefix.
 fn precision(pair: &str, names: &[impl AsRef<str>]) -> Option<usize> {
-    let matching = names.iter().map(AsRef::as_ref).filter(|name| is_named(pair, name));
-    matching.map(|name| name.strip_suffix('*').map_or(usize::MAX, str::len)).max()
+    let name = name(pair);
+    let rank = |pattern: &str| match pattern.as_bytes() {
+        [prefix @ .., b'*'] => name.starts_with(prefix).then_some(prefix.len()),
+        whole => (*name == *whole).then_some(usize::MAX),
+    };
+    names.iter().filter_map(|pattern| rank(pattern.as_ref())).max()
 }
 
-fn name(pair: &str) -> &str {
-    pair.split_once('=').map_or(pair, |(name, _)| name)
-}
-
-/// Returns whether a parameter has this name, decoded as a handler does it: `%70age=2` is a `page`.
-fn is_named(pair: &str, pattern: &str) -> bool {
-    let mut name = decoded(name(pair).as_bytes());
-    match pattern.strip_suffix('*') {
-        Some(prefix) => prefix.bytes().all(|byte| name.next() == Some(byte)),
-        None => name.eq(pattern.bytes()),
-    }
+/// Returns the name of a parameter, decoded as a handler does it: `%70age=2` is a `page`.
+fn name(pair: &str) -> Cow<'_, [u8]> {
+    let end = pair.bytes().position(|byte| byte == b'=').unwrap_or(pair.len());
+    decoded(&pair.as_bytes()[..end])
 }
 
 /// Decodes `application/x-www-form-urlencoded`. Bytes that are not a valid escape stand for themselves.
-pub(crate) fn decoded(bytes: &[u8]) -> impl Iterator<Item = u8> {
-    // A plus is a space, but `%2B` is a plus. Splitting first tells them apart without an allocation.
-    let mut words = bytes.split(|byte| *byte == b'+').map(percent_decode);
-    let first = words.next().into_iter().flatten();
-    first.chain(words.flat_map(|word| once(b' ').chain(word)))
+pub(crate) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
+    if !bytes.iter().any(|byte| matches!(byte, b'%' | b'+')) {
+        return bytes.into();
+    }
+    // A plus is a space, but `%2B` is a plus.
+    let spaced: Vec<_> = bytes.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    percent_decode(&spaced).collect()
 }
 
 #[cfg(test)]
@@ -89,7 +88,7 @@ mod tests {
         for (encoded, expected) in
             [("%zz", "%zz"), ("%", "%"), ("%2", "%2"), ("+a++%2B+", " a  + "), ("%2F%2f", "//"), ("%%41%+1", "%A% 1")]
         {
-            assert_eq!(decoded(encoded.as_bytes()).collect::<Vec<_>>(), expected.as_bytes(), "{encoded}");
+            assert_eq!(decoded(encoded.as_bytes()), expected.as_bytes(), "{encoded}");
         }
     }
 }
