@@ -135,10 +135,12 @@ impl Family {
         let Some(own) = &self.own else { return true };
         // The closures of the application run without the lock.
         let members: Vec<_> = lock(&self.shared.members).iter().filter_map(Weak::upgrade).collect();
-        let others = members.iter().filter(|member| !Arc::ptr_eq(member, own));
+        let same = |member: &&Arc<Member>| own.keys.is_same(&member.keys);
+        let own_settle = members.iter().filter(same).map(|member| member.settle).fold(own.settle, Duration::max);
+        let others = members.iter().filter(|member| !same(member)).map(|member| (member, member.settle));
 
         let mut is_complete = true;
-        for member in [own].into_iter().chain(others) {
+        for (member, settle) in [(own, own_settle)].into_iter().chain(others) {
             // The closure of another route may unwrap what only that route's middleware provides. That must not end the process.
             let is_foreign = member.keys.refine.is_some() && !own.keys.is_same(&member.keys);
             let derive = || catch_unwind(AssertUnwindSafe(|| member.keys.primary_of(head))).ok();
@@ -147,8 +149,8 @@ impl Family {
 
             let Some(key) = answer.flatten() else { continue };
             match written.iter_mut().find(|(known, _)| *known == key) {
-                Some((_, settle)) => *settle = member.settle.max(*settle),
-                None => written.push((key, member.settle.max(own.settle))),
+                Some((_, known)) => *known = settle.max(*known),
+                None => written.push((key, settle.max(own.settle))),
             }
         }
         is_complete

@@ -93,7 +93,7 @@ impl Handle {
             if version == Version::HTTP_2 && keys.is_outgoing {
                 to_origin_form(&mut head);
             }
-            if keys.primary_of(&head).is_none() {
+            if !keys.has_primary(&head) {
                 return refuse("needs a URI without user information");
             }
             self.0.add_keys(&head, &mut written);

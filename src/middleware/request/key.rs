@@ -576,6 +576,11 @@ impl Keys {
         Some(self.start(head, Scan::of(&head.headers))?.primary(&self.layer))
     }
 
+    /// Returns whether [`primary_of`](Self::primary_of) has a key, without hashing a long URI for it.
+    pub(crate) fn has_primary(&self, head: &Parts) -> bool {
+        self.start(head, Scan::of(&head.headers)).is_some()
+    }
+
     /// Returns what the key of a request consists of.
     pub(crate) fn inputs(&self, head: &Parts, identity: &Identity) -> Option<KeyInputs> {
         let key = self.start(head, Scan::of(&head.headers).with_partition(identity.partition(head).is_some()))?;
