@@ -26,16 +26,16 @@ local ENDED = 6     -- the hash of the request; with `skips_response`, for what 
 -- A new key that the eviction policy rules out receives the name of that policy instead.
 
 local now = server_time()
-local expires_at = tonumber(read_or_reset('HGET', entry_key, EXPIRES_AT))
--- Only a replica of version 0.1 sets a TTL.
-local has_ttl = redis.call('PTTL', entry_key) >= 0
-if expires_at and expires_at <= now and not has_ttl then
+local fields = read_or_reset('HMGET', entry_key, EXPIRES_AT, REQUEST_HASH, skips_response and NO_FIELD or RESPONSE,
+  OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH)
+local expires_at = tonumber(fields[1])
+if expires_at and expires_at <= now and redis.call('PTTL', entry_key) < 0 then
   redis.call('UNLINK', entry_key)
+  fields = {}
 end
 
 local stored_hash, stored_response, stored_owner, deadline, fence, is_rerun, followers, withdrawn, stored_multipart =
-  unpack(redis.call('HMGET', entry_key, REQUEST_HASH, skips_response and NO_FIELD or RESPONSE,
-    OWNER, DEADLINE, FENCE, RERUN, FOLLOWERS, WITHDRAWN_OWNERS, MULTIPART_HASH))
+  unpack(fields, 2, 10)
 fence, followers, withdrawn = tonumber(fence or 0), followers or '', withdrawn or ''
 
 -- A retry that differs only in its multipart boundary is the same request. MULTIPART_HASH begins with the hash of its
@@ -62,6 +62,8 @@ else
 end
 local status = reply[1]
 local has_withdrawn = owner ~= '' and string.find(withdrawn, owner, 1, true)
+-- Only a replica of version 0.1 sets a TTL.
+local has_ttl = redis.call('PTTL', entry_key) >= 0
 
 -- Keeps the entry for `time` ms. A used entry with a TTL stays that way, because `remove_ttl` may lose it.
 local function keep(time)
