@@ -30,7 +30,7 @@ fn short_word_does_not_begin_within_another_one() {
 proptest::proptest! {
     /// Fails if the table of second letters hides a word, which would share the responses of different users.
     #[test]
-    fn search_finds_what_a_comparison_with_each_word_finds(name in "(-|-|[a-z0-9{|`]|k|ey|au|th|to|ken|us|er|org){1,8}") {
+    fn search_finds_what_a_comparison_with_each_word_finds(name in "(-|-|[a-z0-9{|`]|k|k-|ey|t-o|ken|us|er|o-|rg){1,8}") {
         let is_at = |start: usize, word: &str| {
             let may_have_hyphen = word.len() > 4 || start == 0 || name[..start].ends_with('-');
             let rest = if may_have_hyphen { name[start..].replace('-', "") } else { name[start..].to_owned() };
