@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 const LATE: Duration = Duration::from_millis(20);
 
 /// The longest time between two ticks. Most replies arrive before the first.
-pub(crate) const TICK: Duration = Duration::from_millis(60);
+const TICK: Duration = Duration::from_millis(60);
 
 /// The same once a tick was late. Each tick then stands for one turn of the runtime's queue, and a round trip takes several.
 const SHORT_TICK: Duration = Duration::from_millis(10);

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{backend::patient_timer::TICK, sync::lock};
+use crate::sync::lock;
 
 /// The size of a write after which the reply is late because the command is still on its way.
 const UPLOAD: usize = 64 * 1024;
@@ -120,15 +120,12 @@ impl Link {
 
     /// Waits until no byte has arrived for `patience` after a command, or for `upload_patience` after a large one. Returns when that was sent.
     pub(crate) async fn silent_for(&self, patience: Duration, upload_patience: Duration) -> Instant {
-        // While commands flow, this timer is always due before their own. Otherwise each command would set the runtime's earliest
-        // timer, for which tokio wakes a parked thread with a system call.
-        let pause = patience.min(TICK);
         loop {
             let silence = *lock(&self.activity.silence);
             let Some(silence) = silence else {
                 self.activity.silence_began.notified().await;
                 // Otherwise each command would wake this task.
-                sleep(pause).await;
+                sleep(patience).await;
                 continue;
             };
 
@@ -137,7 +134,7 @@ impl Link {
             if waited >= limit {
                 return silence.since;
             }
-            sleep((limit - waited).min(pause)).await;
+            sleep((limit - waited).min(patience)).await;
         }
     }
 }
