@@ -34,7 +34,7 @@ use std::sync::Arc;
 /// permits of a killed or frozen replica are free again after 750 ms.
 ///
 /// A replica with frequent misses keeps a few idle permits for the next ones, which spares Redis two reports for each. A burst on
-/// another replica has at least half of the limit immediately, and the rest within 150 ms.
+/// another replica has at least half of the limit immediately, and the rest after about 150 ms.
 ///
 /// Work releases its permit while it calls a layer or group with the same limit from its own task. The inner work and
 /// the resumed outer work both jump the queue. The permit is not released while the work waits for another caller's
