@@ -81,7 +81,8 @@ fn remaining_replicas_share_the_permits_of_a_replica_that_has_left() {
     for (left_for, expected) in [(4 * SECOND, 18..=21), (16 * SECOND, 19..=21)] {
         let mut replicas = vec![Replica::new(100 * MS, 100); 3];
         replicas[2].life = 0..OUTAGE - left_for;
-        let shares = Scenario::new(replicas, 20 * MS).shares(0);
+        // The two others use nearly the whole limit.
+        let shares = Scenario::new(replicas, 90 * MS).shares(0);
         assert!(expected.contains(&shares.iter().sum::<u64>()), "{shares:?} after {left_for} us");
     }
 }
