@@ -124,7 +124,7 @@ async fn replay_ignores_a_response_that_was_replaced_after_the_script() {
     let proxy = server.proxy();
     proxy.rewrite_scripts(
         "  return { ENDED, stored_hash }",
-        "  redis.call('HSET', entry_key, REQUEST_HASH, 'another request') return { ENDED, stored_hash }",
+        "  redis.call('HSET', entry_key, 'r', 'another request') return { ENDED, stored_hash }",
     );
     let layer = layer(proxy.connect().await);
     let handler = Handler::quick();
