@@ -694,7 +694,7 @@ fn work_in_series(fleet: &mut Fleet, at: usize, executions: usize, pause: u64) -
     fleet.reports - before
 }
 
-/// Fails if each miss of a busy replica costs two reports, or if rare misses pay for a third one that returns an unused permit.
+/// Fails if each miss of a busy replica costs two reports, or if a rare miss leaves a permit idle.
 #[test]
 fn only_frequent_work_keeps_its_permit() {
     let mut fleet = Fleet::new(2, 4);
@@ -702,7 +702,9 @@ fn only_frequent_work_keeps_its_permit() {
     assert!(work_in_series(&mut fleet, 0, 90, 10) <= 10);
 
     fleet.wait(300);
-    assert!(work_in_series(&mut fleet, 0, 10, 200) <= 21);
+    work_in_series(&mut fleet, 0, 1, 0);
+    fleet.enqueue(1, Priority::Client, 4);
+    assert_eq!(fleet.held(), [0, 4]);
 }
 
 /// Fails if idle permits take more than half of the limit from a burst, or outlast a heartbeat while another replica waits.

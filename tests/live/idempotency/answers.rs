@@ -92,8 +92,11 @@ async fn first_request_costs_two_round_trips_and_a_replay_one_with_the_documente
     send(&layer, &job, "loads the script", "/").await;
 
     let before = proxy.commands().len();
+    let round_trips = proxy.exchanges();
     send(&layer, &job, "a", "/").await;
-    assert_eq!(proxy.commands()[before..], ["EVALSHA"; 2]);
+    assert_eq!(proxy.commands()[before..], ["EVALSHA", "HMGET", "EVALSHA"]);
+    assert_eq!(proxy.exchanges() - round_trips, 2);
     assert_eq!(send(&layer, &job, "a", "/").await, (200, job.value(2)));
-    assert_eq!(proxy.commands()[before..], ["EVALSHA"; 3]);
+    assert_eq!(proxy.commands()[before + 3..], ["EVALSHA", "HMGET"]);
+    assert_eq!(proxy.exchanges() - round_trips, 3);
 }
