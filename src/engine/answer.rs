@@ -233,15 +233,21 @@ pub(crate) enum Answer<T> {
     NotShared,
     /// The caller's own work panicked.
     Panicked(Panic),
-    /// The error of another caller's work. The caller has its own work back, in case it wants none or another type.
-    Error(SharedError, Work<T>),
-    /// The caller may run its own work without coordination.
-    Uncoordinated(Work<T>, Uncoordinated),
+    /// The caller may run its own work without coordination. If the reason is a failure of another caller's work that has shared its
+    /// error, the caller can return that error instead.
+    Uncoordinated(Work<T>, Uncoordinated, Option<SharedError>),
     /// The caller is strict, and its work could be a second execution.
     Refused(Uncoordinated),
-    /// The result may have been invalidated or purged before the caller arrived. The caller joins again with its work.
-    Outdated(Work<T>, Arrival),
 }
+
+/// The result of a flight may have been invalidated or purged before a caller arrived. The engine joins the next flight with its work.
+pub(crate) struct Outdated<T> {
+    pub(super) work: Work<T>,
+    pub(super) arrival: Arrival,
+}
+
+/// What one flight has for a caller.
+pub(super) type Delivery<T> = Result<Answer<T>, Outdated<T>>;
 
 /// The writes that had returned before a caller arrived.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    answer::{Announce, Announcement, Answer, Served, Work},
+    answer::{Announce, Announcement, Delivery, Served, Work},
     in_caller,
     nesting::{Wait, Waits},
     own_refresh::OwnRefresh,
@@ -315,7 +315,7 @@ impl<T> FlightState<T> {
 }
 
 /// The answer to a caller, or an error if the driver is gone.
-pub(crate) type Received<T> = Result<Answer<T>, oneshot::error::RecvError>;
+pub(crate) type Received<T> = Result<Delivery<T>, oneshot::error::RecvError>;
 
 /// The place of one caller in a flight. Dropping it makes the caller leave.
 pub(crate) struct WaiterHandle<T> {

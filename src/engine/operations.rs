@@ -16,7 +16,10 @@ use tokio::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    answer::{Answer, Arrival, Hit, MissedRead, Read, SetFreshTime, Shared, Source, StoredValue, TagsOf, Work},
+    answer::{
+        Answer, Arrival, Delivery, Hit, MissedRead, Outdated, Read, SetFreshTime, Shared, Source, StoredValue, TagsOf,
+        Work,
+    },
     batch::BatchTicket,
     call::Call,
     driver::{Driver, Results, Worker},
@@ -53,6 +56,12 @@ use crate::{
 
 /// The time in which a new flight can receive its lease, although a caller has used up its `wait_timeout` in an earlier one.
 const TIME_FOR_LEASE: Duration = Duration::from_millis(50);
+
+/// The answer to a caller, with its place in the flight.
+pub(crate) type Joined<T> = (Answer<T>, Option<WaiterHandle<T>>);
+
+/// A caller that must join the next flight, with its place in the outdated one.
+type Rejoin<T> = (Outdated<T>, WaiterHandle<T>);
 
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
@@ -159,12 +168,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// The work continues after the answer as long as a caller keeps its handle. Without handles it is detached.
     ///
     /// Cancel safe: a caller that leaves does not affect the others, and work that has started continues.
-    pub(crate) fn coalesce(
-        &self,
-        key: Key,
-        work: Work<T>,
-        call: &Call,
-    ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send {
+    pub(crate) fn coalesce(&self, key: Key, work: Work<T>, call: &Call) -> impl Future<Output = Joined<T>> + Send {
         self.coalesce_after(Read::Skipped, key, work, call, None)
     }
 
@@ -177,7 +181,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         work: Work<T>,
         call: &Call,
         ticket: Option<BatchTicket>,
-    ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+    ) -> Joined<T> {
         let miss = match read {
             Read::Fresh(Hit { value, age, .. }) => return (Answer::Value(value, Source::Hit { age }), None),
             Read::ExpiresSoon(Hit { value, age, fence, .. }) => {
@@ -196,11 +200,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
         let joined = Instant::now();
         match self.join(key, work, call, ticket, self.joining(Weak::new()), miss).await {
-            (Answer::Outdated(work, arrival), Some(waiter)) => {
-                let joining = Joining { arrival, rejoins: true, nested: Weak::new() };
-                Box::pin(self.join_again(waiter, work, call, joined, joining)).await
-            }
-            answered => answered,
+            Ok(answered) => answered,
+            Err(rejoin) => Box::pin(self.join_again(rejoin, call, joined, Weak::new())).await,
         }
     }
 
@@ -213,14 +214,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         work: Work<T>,
         call: &Call,
         ticket: Option<BatchTicket>,
-    ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+    ) -> Joined<T> {
         let joined = Instant::now();
         let answered = match self.join(key, work, call, ticket, self.joining(Arc::downgrade(&nested)), miss).await {
-            (Answer::Outdated(work, arrival), Some(waiter)) => {
-                let joining = Joining { arrival, rejoins: true, nested: Arc::downgrade(&nested) };
-                self.join_again(waiter, work, call, joined, joining).await
-            }
-            answered => answered,
+            Ok(answered) => answered,
+            Err(rejoin) => self.join_again(rejoin, call, joined, Arc::downgrade(&nested)).await,
         };
 
         nested.end().await;
@@ -242,30 +240,28 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Joins until the caller receives a result that was neither invalidated nor purged before its call.
     async fn join_again(
         &self,
-        mut waiter: WaiterHandle<T>,
-        mut work: Work<T>,
+        mut rejoin: Rejoin<T>,
         call: &Call,
         first_joined: Instant,
-        mut joining: Joining,
-    ) -> (Answer<T>, Option<WaiterHandle<T>>) {
+        nested: Weak<NestedCall>,
+    ) -> Joined<T> {
         let mut call = call.after(first_joined.elapsed());
         loop {
+            let (Outdated { work, mut arrival }, waiter) = rejoin;
             let key = waiter.flight.key.clone();
             let joined = Instant::now();
             drop(waiter);
             // The next flight takes this caller for confirmed, so it must bring along all purges that this process has learned of.
-            if !joining.arrival.is_complete {
-                joining.arrival.stamp.purge = self.ledger.stamp().purge;
+            if !arrival.is_complete {
+                arrival.stamp.purge = self.ledger.stamp().purge;
             }
 
-            let answered = self.join(key, work, &call, None, joining.clone(), None).await;
-            call.waited += joined.elapsed();
-            match answered {
-                (Answer::Outdated(again, learned), Some(next)) => {
-                    (waiter, work, joining.arrival) = (next, again, learned);
-                }
-                answered => return answered,
+            let joining = Joining { arrival, rejoins: true, nested: nested.clone() };
+            match self.join(key, work, &call, None, joining, None).await {
+                Ok(answered) => return answered,
+                Err(again) => rejoin = again,
             }
+            call.waited += joined.elapsed();
         }
     }
 
@@ -280,7 +276,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         ticket: Option<BatchTicket>,
         joining: Joining,
         miss: Option<MissedRead>,
-    ) -> impl Future<Output = (Answer<T>, Option<WaiterHandle<T>>)> + Send + use<T> {
+    ) -> impl Future<Output = Result<Joined<T>, Rejoin<T>>> + Send + use<T> {
         let has_lost_leader = joining.rejoins || call.silent_leader > Fence::NONE;
         // Without a lease, the result could be neither stored nor shared with other replicas.
         let for_lease = if has_lost_leader && !call.refuses() { TIME_FOR_LEASE } else { Duration::ZERO };
@@ -291,16 +287,19 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         async move {
             let mut waiter = match joined {
                 Ok(waiter) => waiter,
-                Err(answer) => return (Self::refuse_if(strict, answer), None),
+                Err(answer) => return Ok((Self::refuse_if(strict, answer), None)),
             };
-            let answer = match patience {
+            let received = match patience {
                 None => poll_fn(|cx| waiter.poll_answer(cx)).await,
                 Some((timeout, time_left)) => Self::wait_within(time_left, timeout, refuses_late, &mut waiter).await,
             };
-            let Some(answer) = answer.ok().or_else(|| Self::answer_without_driver(&waiter)) else {
+            let Some(delivery) = received.ok().or_else(|| Self::answer_without_driver(&waiter)) else {
                 work_is_gone().await
             };
-            (Self::refuse_if(strict, answer), Some(waiter))
+            match delivery {
+                Ok(answer) => Ok((Self::refuse_if(strict, answer), Some(waiter))),
+                Err(outdated) => Err((outdated, waiter)),
+            }
         }
     }
 
@@ -315,7 +314,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         miss: Option<MissedRead>,
     ) -> Result<WaiterHandle<T>, Answer<T>> {
         if is_led_here(&*self.table, &key) {
-            return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
+            return Err(Answer::Uncoordinated(work, Uncoordinated::Nested, None));
         }
 
         let caller = self.waiter(work, call, ticket, joining);
@@ -324,13 +323,13 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (mut waiter, is_new) = self
             .table
             .join(key, &self.monitor, caller, call, spent)
-            .map_err(|work| Answer::Uncoordinated(work, Uncoordinated::Overloaded))?;
+            .map_err(|work| Answer::Uncoordinated(work, Uncoordinated::Overloaded, None))?;
         match LedKeys::current().wait_for(|| waiter.flight.waits()) {
             Ok(wait) => waiter.wait = wait,
             Err(Cycle) => {
                 if let Some(work) = waiter.withdraw() {
                     self.monitor.cycle();
-                    return Err(Answer::Uncoordinated(work, Uncoordinated::Nested));
+                    return Err(Answer::Uncoordinated(work, Uncoordinated::Nested, None));
                 }
             }
         }
@@ -395,7 +394,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             }
             if refuses {
                 return match waiter.withdraw() {
-                    Some(_) => Ok(Answer::Refused(Uncoordinated::WaitTimeout)),
+                    Some(_) => Ok(Ok(Answer::Refused(Uncoordinated::WaitTimeout))),
                     // The caller's own work has started, or an answer has just been sent.
                     None => poll_fn(|cx| waiter.poll_answer(cx)).await,
                 };
@@ -465,15 +464,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     fn refuse_if(strict: bool, answer: Answer<T>) -> Answer<T> {
         match answer {
-            Answer::Uncoordinated(_, reason) if strict => Answer::Refused(reason),
-            Answer::Error(..) if strict => Answer::Refused(Uncoordinated::Poisoned),
+            Answer::Uncoordinated(_, reason, _) if strict => Answer::Refused(reason),
             answer => answer,
         }
     }
 
     /// Returns the answer of a caller whose driver was dropped, unless its work has started.
-    fn answer_without_driver(waiter: &WaiterHandle<T>) -> Option<Answer<T>> {
-        Some(Answer::Uncoordinated(waiter.withdraw()?, Uncoordinated::Unavailable))
+    fn answer_without_driver(waiter: &WaiterHandle<T>) -> Option<Delivery<T>> {
+        Some(Ok(Answer::Uncoordinated(waiter.withdraw()?, Uncoordinated::Unavailable, None)))
     }
 
     /// Stores a record, and invalidates the running flights of the key and its variants.

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
-    answer::{Answer, Arrival, Work},
+    answer::{Answer, Arrival, Delivery, Work},
     batch::BatchTicket,
     budget::Reservation,
     call::{Call, CallKind},
@@ -130,7 +130,7 @@ impl<T> Waiter<T> {
 pub(super) struct AnswerSender<T>(oneshot::Sender<Message<T>>);
 
 pub(crate) enum Message<T> {
-    Answer(Answer<T>),
+    Answer(Delivery<T>),
     /// The caller polls its own work, and waits for the next message.
     Poller(in_caller::Poller<T>, oneshot::Receiver<Self>),
 }
@@ -143,7 +143,11 @@ impl<T> AnswerSender<T> {
 
     /// Sends the answer, unless the caller has left.
     pub(super) fn send(self, answer: Answer<T>) {
-        drop(self.0.send(Message::Answer(answer)));
+        self.deliver(Ok(answer));
+    }
+
+    pub(super) fn deliver(self, delivery: Delivery<T>) {
+        drop(self.0.send(Message::Answer(delivery)));
     }
 
     /// Waits until the caller has left.

@@ -359,20 +359,18 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             Answer::Value(value, source) => (source.into(), Ok(Shared { value, source })),
             Answer::Refused(reason) => (RequestOutcome::Refused(reason.label()), Err(StrictError::Refused(reason))),
             Answer::NotShared => return ControlFlow::Break(None),
-            Answer::Error(error, work) => {
+            Answer::Uncoordinated(work, reason, Some(error)) => {
                 if let Some(stand_in) = error.downcast_ref::<StoredValue<T>>().filter(|it| self.replaces_error(it)) {
                     (stand_in.source().into(), Ok(stand_in.clone().into_shared()))
                 } else if let Some(error) = run.shared_error(error) {
                     (RequestOutcome::Joined, Err(StrictError::Work(error)))
                 } else {
-                    return ControlFlow::Continue((work, Uncoordinated::Poisoned));
+                    return ControlFlow::Continue((work, reason));
                 }
             }
-            Answer::Uncoordinated(work, reason) => return ControlFlow::Continue((work, reason)),
+            Answer::Uncoordinated(work, reason, None) => return ControlFlow::Continue((work, reason)),
             Answer::Panicked(panic) => resume_unwind(panic),
-            Answer::Running(_) | Answer::Announced(..) | Answer::Outdated(..) => {
-                unreachable!("the work of a group announces nothing, and the engine joins again")
-            }
+            Answer::Running(_) | Answer::Announced(..) => unreachable!("the work of a group announces nothing"),
         };
         monitored.set(|| outcome);
         ControlFlow::Break(Some(result))

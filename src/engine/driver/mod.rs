@@ -348,7 +348,7 @@ impl<T: Clone + Send + Sync + 'static> Drop for Driver<T> {
         let waiters = mem::take(&mut self.flight.state().waiters);
         for waiter in waiters.into_values() {
             if let Some(work) = waiter.work {
-                waiter.answer.send(Answer::Uncoordinated(work, Uncoordinated::Unavailable));
+                waiter.answer.send(Answer::Uncoordinated(work, Uncoordinated::Unavailable, None));
             }
         }
     }

@@ -11,7 +11,7 @@ use super::action::Answered;
 use crate::{
     backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use},
     engine::{
-        answer::{Announcement, Answer, Arrival, SetFreshTime, Source, StoredValue, TagsOf, Work},
+        answer::{Announcement, Answer, Arrival, Delivery, Outdated, SetFreshTime, Source, StoredValue, TagsOf, Work},
         execution::Ended,
         local_flight::LocalFlight,
         nesting::LedKeys,
@@ -22,7 +22,7 @@ use crate::{
     key::Key,
     monitor::{CallerSpan, RequestOutcome, WorkTrace},
     protocol::{
-        flight::{CallerAnswer, CallerId, Input, Origin},
+        flight::{CallerAnswer, CallerId, Input, Origin, Uncoordinated},
         lease::{Begun, RecordInfo},
     },
 };
@@ -158,25 +158,25 @@ impl<T: Clone + Send + 'static> Results<T> {
             }
 
             let Waiter { work, terms, answer: sender, reservation, ticket, unserved: _unserved, .. } = waiter;
-            let answer = match work {
-                Some(work) if answer == CallerAnswer::Outdated => Answer::Outdated(work, arrival),
+            let delivery = match work {
+                Some(work) if answer == CallerAnswer::Outdated => Err(Outdated { work, arrival }),
                 Some(work) if !is_valid() => {
                     flight.supersede();
-                    Answer::Outdated(work, arrival)
+                    Err(Outdated { work, arrival })
                 }
                 // A concurrent execution has produced the invalid result, so this caller waits for its own work.
-                None if is_outrun && !is_valid() => Answer::NotShared,
+                None if is_outrun && !is_valid() => Ok(Answer::NotShared),
                 work => {
                     let mut value = self.value_for(caller, work, answer, announced.as_ref());
                     self.apply_fresh_time(&mut value, answer, &terms.led);
-                    value
+                    Ok(value)
                 }
             };
 
-            self.end_span(terms.span, &answer, running);
+            self.end_span(terms.span, &delivery, running);
             // Released before the answer is sent, because the caller may call again immediately, and must find its place free.
             drop((reservation, ticket));
-            sender.send(answer);
+            sender.deliver(delivery);
         }
     }
 
@@ -232,7 +232,8 @@ impl<T: Clone + Send + 'static> Results<T> {
                 let ended = self.ended.as_ref().expect("the answer refers to ended work");
                 if let Some(error) = &ended.error {
                     // The caller whose work has started receives its error from there.
-                    return work.map_or(Answer::NotShared, |work| Answer::Error(Arc::clone(error), work));
+                    let Some(work) = work else { return Answer::NotShared };
+                    return Answer::Uncoordinated(work, Uncoordinated::Poisoned, Some(Arc::clone(error)));
                 }
                 let (value, _) = ended.value.as_ref().expect("the answer refers to work with a value");
                 let source = match origin {
@@ -265,7 +266,7 @@ impl<T: Clone + Send + 'static> Results<T> {
             CallerAnswer::Refused(reason) => Answer::Refused(reason),
             CallerAnswer::Outdated => unreachable!("such a caller joins again"),
             CallerAnswer::Uncoordinated(reason) => {
-                work.map_or(Answer::NotShared, |work| Answer::Uncoordinated(work, reason))
+                work.map_or(Answer::NotShared, |work| Answer::Uncoordinated(work, reason, None))
             }
         }
     }
@@ -295,7 +296,8 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     /// Records the outcome of a caller, and links it to the work whose result it receives.
-    fn end_span(&self, span: CallerSpan, answer: &Answer<T>, running: Option<&WorkTrace>) {
+    fn end_span(&self, span: CallerSpan, delivery: &Delivery<T>, running: Option<&WorkTrace>) {
+        let Ok(answer) = delivery else { return };
         let (outcome, leader, trace) = match answer {
             Answer::Value(_, source @ Source::JoinedHere) => {
                 ((*source).into(), self.ended.as_ref().map(|ended| &ended.trace), None)
@@ -303,17 +305,18 @@ impl<T: Clone + Send + 'static> Results<T> {
             Answer::Value(_, source @ Source::JoinedElsewhere) => {
                 ((*source).into(), None, self.found.as_ref().and_then(|found| found.trace))
             }
-            Answer::Error(..) => (RequestOutcome::Joined, self.ended.as_ref().map(|ended| &ended.trace), None),
+            Answer::Uncoordinated(_, _, Some(_)) => {
+                (RequestOutcome::Joined, self.ended.as_ref().map(|ended| &ended.trace), None)
+            }
             Answer::Value(_, source) => ((*source).into(), None, None),
             Answer::Announced(announced, _) => match announced.offer() {
                 Some(head) => (RequestOutcome::Followed, None, head.trace),
                 None => (RequestOutcome::Joined, running, None),
             },
-            Answer::Running(Some(reason)) | Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+            Answer::Running(Some(reason)) | Answer::Uncoordinated(_, reason, None) | Answer::Refused(reason) => {
                 (RequestOutcome::Bypassed(reason.label()), None, None)
             }
             Answer::Running(None) | Answer::NotShared | Answer::Panicked(_) => (RequestOutcome::Led, None, None),
-            Answer::Outdated(..) => return,
         };
         span.end(outcome, leader, trace);
     }

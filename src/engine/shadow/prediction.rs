@@ -209,8 +209,10 @@ impl Shadow {
                     Source::Led | Source::Uncoordinated(_) => return Prediction::Led,
                     source => return Prediction::Received { key, shared, source },
                 },
-                Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => return Prediction::Uncacheable,
-                Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => return Prediction::Alone(reason.label()),
+                Answer::Uncoordinated(_, Uncoordinated::Uncacheable, _) => return Prediction::Uncacheable,
+                Answer::Uncoordinated(_, reason, _) | Answer::Refused(reason) => {
+                    return Prediction::Alone(reason.label());
+                }
                 _ => return Prediction::Led,
             }
         }

@@ -85,7 +85,7 @@ async fn longest_durations_do_not_overflow() {
         let answer = engine.coalesce(Key::builder("uncacheable").finish(), work, &Call::default()).await.0;
         let outcome = match answer {
             Answer::NotShared => "not shared",
-            Answer::Uncoordinated(_, Uncoordinated::Uncacheable) => "uncoordinated",
+            Answer::Uncoordinated(_, Uncoordinated::Uncacheable, None) => "uncoordinated",
             _ => "shared",
         };
         assert_eq!(outcome, expected);
@@ -135,7 +135,7 @@ async fn uncacheable_result_releases_all_callers() {
             calls.spawn(async move {
                 match engine.coalesce(Key::builder("test").finish(), work, &Call::default()).await.0 {
                     Answer::NotShared => {}
-                    Answer::Uncoordinated(work, Uncoordinated::Uncacheable) => {
+                    Answer::Uncoordinated(work, Uncoordinated::Uncacheable, None) => {
                         work(Start::without_flight()).await;
                     }
                     _ => panic!("the result was shared"),

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     backend::FreshTime,
-    engine::{Announcement, Answer, Call, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
+    engine::{Announcement, Answer, Call, Joined, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
     key::Key,
     middleware::{
         body::{
@@ -33,9 +33,6 @@ const MAX_RERUNS: u8 = 2;
 
 /// The pause before a request joins again, after the stream of its flight has turned out to be gone.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// The answer of a flight, with the caller's place in it.
-type Answered = (Answer<StoredResponse>, Option<WaiterHandle<StoredResponse>>);
 
 /// A stream that a request reads, with its own work in case that breaks off.
 pub(super) struct Stream {
@@ -66,8 +63,8 @@ pub(super) async fn open_stream(
     context: &Context,
     key: &Key,
     call: &Call,
-    mut answered: Answered,
-) -> Result<Stream, Answered> {
+    mut answered: Joined<StoredResponse>,
+) -> Result<Stream, Joined<StoredResponse>> {
     let since = Instant::now();
     loop {
         let (Answer::Announced(announcement, work), waiter) = answered else { return Err(answered) };
@@ -83,7 +80,7 @@ pub(super) async fn open_stream(
                 .then_some(Uncoordinated::Unavailable),
         };
         if let Some(reason) = uncoordinated {
-            return Err((Answer::Uncoordinated(work, reason), None));
+            return Err((Answer::Uncoordinated(work, reason, None), None));
         }
 
         drop(waiter);
@@ -165,7 +162,7 @@ async fn rerun(
         call.options.wait_timeout = None;
     }
     let answered = if range.is_some_and(|range| submission.request.ask_for_range(range)) {
-        (Answer::Uncoordinated(work, Uncoordinated::Uncacheable), None)
+        (Answer::Uncoordinated(work, Uncoordinated::Uncacheable, None), None)
     } else {
         context.engine.coalesce(submission.key.clone(), work, &call).await
     };
@@ -190,7 +187,7 @@ async fn rerun(
             }
         },
         Answer::Running(_) | Answer::NotShared => submission.own_answer.await.ok()?,
-        Answer::Uncoordinated(work, _) => {
+        Answer::Uncoordinated(work, ..) => {
             tokio::spawn(async move { with_permit(&call, || work(Start::without_flight())).await.is_ok() });
             submission.own_answer.await.ok()?
         }

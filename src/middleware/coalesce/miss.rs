@@ -294,7 +294,7 @@ impl<'a> Miss<'a> {
             },
             Answer::Running(reason) => (reason.map_or(Outcome::Led, |reason| Outcome::Bypassed(reason.into())), true),
             Answer::NotShared => (Outcome::Led, false),
-            Answer::Uncoordinated(_, reason) | Answer::Refused(reason) => {
+            Answer::Uncoordinated(_, reason, _) | Answer::Refused(reason) => {
                 return match submission.own_answer.try_recv() {
                     // The response to a warm-up could not be stored.
                     Ok(own) => self.reply_with_own(own, Outcome::Bypassed(reason.into()), None),
@@ -305,9 +305,7 @@ impl<'a> Miss<'a> {
                 };
             }
             Answer::Panicked(panic) => resume_unwind(panic),
-            Answer::Announced(..) | Answer::Outdated(..) | Answer::Error(..) => {
-                unreachable!("a stream is handled above, the engine joins again, and only a group shares errors")
-            }
+            Answer::Announced(..) => unreachable!("a stream is handled above"),
         };
 
         // The work of this request has run. Without a response, it has declined to refresh the variant of another request.
