@@ -19,7 +19,7 @@ use crate::{
 pub(crate) type Work<T> = Box<dyn FnOnce(Start<T>) -> Pin<Box<dyn Future<Output = WorkResult<T>> + Send>> + Send>;
 
 /// Returns the tags of a value.
-pub(crate) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
+pub(super) type TagsOf<T> = dyn Fn(&T) -> Vec<Tag> + Send + Sync;
 
 /// Tells a value that knows its own lifetime the fresh time of its record, before a caller receives it.
 pub(crate) type SetFreshTime<T> = fn(&mut T, FreshTime);

@@ -38,7 +38,7 @@ use crate::{
 const SHARDS: usize = 16;
 
 /// Finds the fresh values of one layer or group.
-pub(crate) struct HitReader<T> {
+pub(super) struct HitReader<T> {
     backend: AnyBackend,
     codec: Arc<dyn Codec<T>>,
     flights: Arc<Table<T>>,
@@ -82,13 +82,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         Self { flights: state.get(), reads: state.get(), ledger, has_lag, backend, codec, set_fresh_time }
     }
 
-    /// Returns the value of `key`, if it is fresh and in the memory of this process.
-    pub(crate) fn local(&self, key: &Key) -> Option<Hit<T>> {
-        self.local_with_time(key).map(|(hit, _)| hit)
-    }
-
-    /// Also returns the time of the lookup, if the backend has read the clock for it.
-    pub(crate) fn local_with_time(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
+    pub(super) fn local(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
         // A copy can miss a write that has not returned yet. If that write has purged a user and a team, the work of the team would
         // rebuild it from the old user, and store it for its whole TTL.
         if self.has_lag && fills_cache() {
@@ -111,15 +105,12 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         ))
     }
 
-    /// Returns whether [`read`](Self::read) is likely to find a value. Otherwise the caller joins the flight of the key.
-    pub(crate) fn expects_hit(&self, key: &Key) -> bool {
+    pub(super) fn expects_hit(&self, key: &Key) -> bool {
         self.backend.is_known_fresh(key) && !is_led_here(&*self.flights, key) && !self.flights.is_busy(key)
     }
 
-    /// Reads the value of `key` with a command that is sent after this call. Gives up after `wait_timeout`.
-    ///
     /// Cancel safe: the read continues for the other callers.
-    pub(crate) async fn read(self: &Arc<Self>, key: &Key, wait_timeout: Option<Duration>) -> Read<T> {
+    pub(super) async fn read(self: &Arc<Self>, key: &Key, wait_timeout: Option<Duration>) -> Read<T> {
         match wait_timeout {
             None => self.read_or_wait(key).await,
             Some(limit) => Box::pin(timeout(limit, self.read_or_wait(key))).await.unwrap_or(Read::Skipped),

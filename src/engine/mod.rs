@@ -57,6 +57,7 @@ pub(crate) mod tests;
 #[expect(clippy::disallowed_methods, reason = "expires its entries")]
 mod uncacheable_keys;
 mod used_tags;
+mod verdicts;
 mod waiter;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a write")]
 mod window;
@@ -66,9 +67,7 @@ pub(crate) use self::retries::{is_retried, purge};
 #[cfg(feature = "idempotency")]
 pub(crate) use self::shutdown::yield_to_shutdown;
 pub(crate) use self::{
-    answer::{
-        Announce, Announcement, Answer, Hit, Read, Served, SharedError, Start, StoredValue, TagsOf, Work, WorkResult,
-    },
+    answer::{Announce, Announcement, Answer, Hit, Read, Served, SharedError, Start, StoredValue, Work, WorkResult},
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     budget::{Budget, Reservation},
     call::{Call, CallKind},

@@ -66,16 +66,15 @@ type Rejoin<T> = (Outdated<T>, WaiterHandle<T>);
 /// Coalesces work by key, within this process and across replicas. Clones share everything.
 pub(crate) struct Engine<T> {
     pub(super) backend: AnyBackend,
-    pub(crate) codec: Arc<dyn Codec<T>>,
-    pub(crate) reader: Arc<HitReader<T>>,
+    pub(super) codec: Arc<dyn Codec<T>>,
+    pub(super) reader: Arc<HitReader<T>>,
     pub(super) table: Arc<Table<T>>,
-    /// The tasks that must end before the process does.
-    pub(crate) unfinished: TaskTracker,
-    pub(crate) ledger: Arc<Ledger>,
-    pub(crate) tags: Arc<TagsOf<T>>,
+    pub(super) unfinished: TaskTracker,
+    pub(super) ledger: Arc<Ledger>,
+    pub(super) tags: Arc<TagsOf<T>>,
     /// Decides whether work is polled inline. `None` if it never is.
     pub(super) history: Option<Arc<WorkHistory>>,
-    pub(crate) monitor: Monitor,
+    pub(super) monitor: Monitor,
     /// Whether this engine uses the outage cache of the backend.
     pub(super) has_copies: bool,
     pub(super) own_limit: Arc<OwnLimit>,
@@ -139,6 +138,12 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Self { tags: Arc::new(tags), ..self }
     }
 
+    /// Adds further tags to those that a value has.
+    pub(crate) fn with_further_tags(self, further: impl Fn(&T) -> Vec<Tag> + Send + Sync + 'static) -> Self {
+        let own = Arc::clone(&self.tags);
+        self.with_tags(move |value| [own(value), further(value)].concat())
+    }
+
     /// Sets the function that applies to each hit, and to each value that a flight answers with.
     pub(crate) fn with_fresh_time(self, set: SetFreshTime<T>) -> Self {
         Self { reader: Arc::new(HitReader::new(self.backend.clone(), Arc::clone(&self.codec), Some(set))), ..self }
@@ -163,6 +168,21 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Some(Copies { backend, codec, tags: Arc::clone(&self.tags), table })
     }
 
+    /// Returns the value of `key` if it is fresh and in the memory of this process, and the time if the lookup has read the clock.
+    pub(crate) fn local_hit(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
+        self.reader.local(key)
+    }
+
+    /// Returns whether [`read_hit`](Self::read_hit) is likely to find a value. Otherwise the caller joins the flight of the key.
+    pub(crate) fn expects_hit(&self, key: &Key) -> bool {
+        self.reader.expects_hit(key)
+    }
+
+    /// Reads the value of `key` without a flight, with a command that is sent after this call. Gives up after `wait_timeout`.
+    pub(crate) fn read_hit(&self, key: &Key, wait_timeout: Option<Duration>) -> impl Future<Output = Read<T>> + Send {
+        self.reader.read(key, wait_timeout)
+    }
+
     /// Joins or leads the flight of `key`.
     ///
     /// The work continues after the answer as long as a caller keeps its handle. Without handles it is detached.
@@ -172,7 +192,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.coalesce_after(Read::Skipped, key, work, call, None)
     }
 
-    /// Like [`coalesce`](Self::coalesce), for a caller that has tried a [`HitReader::read`]. `ticket` reports when the store has answered
+    /// Like [`coalesce`](Self::coalesce), for a caller that has tried [`read_hit`](Self::read_hit). `ticket` reports when the store has answered
     /// for this caller.
     pub(crate) async fn coalesce_after(
         &self,
@@ -416,6 +436,16 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.backend.process_state()
     }
 
+    /// Returns where the requests and executions of this layer or group are counted.
+    pub(crate) fn monitor(&self) -> &Monitor {
+        &self.monitor
+    }
+
+    /// Returns the tracker for tasks that must end before the process does.
+    pub(crate) fn tasks(&self) -> &TaskTracker {
+        &self.unfinished
+    }
+
     /// Lets a drain wait for a write whose caller is about to drop it. Drop the token after spawning what remains to be done.
     pub(crate) fn attach_write(&self) -> TaskTrackerToken {
         self.process_state().attached_writes.token()
@@ -529,7 +559,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Returns the stored value, fresh or stale.
     pub(crate) async fn get(&self, key: &Key) -> Result<Option<Shared<T>>, BackendError> {
-        if let Some(hit) = self.reader.local(key) {
+        if let Some((hit, _)) = self.local_hit(key) {
             return Ok(Some(hit.into_shared()));
         }
         let found = match self.read(key).await {
@@ -547,9 +577,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }))
     }
 
-    /// Returns the tags of a value that is stored without work. No earlier purge concerns it.
-    pub(crate) fn tags(&self, value: &T) -> Tags {
-        Tags { tags: (self.tags)(value), ..Tags::default() }
+    pub(crate) fn tags_of(&self, value: &T) -> Vec<Tag> {
+        (self.tags)(value)
     }
 
     pub(crate) fn encode(&self, value: &T) -> Result<Bytes, BackendError> {

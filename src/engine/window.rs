@@ -52,7 +52,7 @@ impl Window {
         Self { stamp, settle, of_key, inputs: Arc::default() }
     }
 
-    pub(crate) fn provenance(&self) -> Provenance {
+    pub(super) fn provenance(&self) -> Provenance {
         Provenance::Work(self.stamp.own)
     }
 
@@ -72,7 +72,7 @@ impl Window {
     }
 
     /// Returns the verdict on storing the result.
-    pub(crate) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
+    pub(super) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
         let validity =
             ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
         // A job must not run again.
@@ -81,7 +81,7 @@ impl Window {
     }
 
     /// Returns the fresh time that the result would have if it were stored now.
-    pub(crate) fn fresh_time(
+    pub(super) fn fresh_time(
         &self,
         ledger: &Ledger,
         tags: &[Tag],

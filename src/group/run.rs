@@ -275,15 +275,15 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         if kind.is_strict() {
             return None;
         }
-        let (hit, now) = self.engine.reader.local_with_time(key)?;
-        self.engine.monitor.local_hit(|| now.unwrap_or_else(Instant::now));
+        let (hit, now) = self.engine.local_hit(key)?;
+        self.engine.monitor().local_hit(|| now.unwrap_or_else(Instant::now));
         Some(hit.into_shared())
     }
 
     /// Reads the value without a flight if it should be fresh.
     async fn read(&self, key: &Key, kind: CallKind) -> ControlFlow<Shared<T>, Miss<T>> {
-        let mut monitored = self.engine.monitor.request(|| "");
-        if kind.is_strict() || !self.engine.reader.expects_hit(key) {
+        let mut monitored = self.engine.monitor().request(|| "");
+        if kind.is_strict() || !self.engine.expects_hit(key) {
             return ControlFlow::Continue(Miss {
                 read: Read::Skipped,
                 waited: Duration::ZERO,
@@ -293,7 +293,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         }
 
         let arrived = Instant::now();
-        let read = self.engine.reader.read(key, self.config.options.wait_timeout).await;
+        let read = self.engine.read_hit(key, self.config.options.wait_timeout).await;
         match read {
             Read::ExpiresSoon(ref hit) if kind != CallKind::Borrowed => limit_own_ttl(hit.derived_ttl),
             Read::Fresh(hit) | Read::ExpiresSoon(hit) => {
@@ -395,7 +395,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
 
     /// Lets the layer around a handler check that its response has the tags of this value.
     fn note_use(&self, value: &T) {
-        UsedTags::note(&self.config.name, || (self.engine.tags)(value));
+        UsedTags::note(&self.config.name, || self.engine.tags_of(value));
     }
 
     /// Returns `None` in the mode "on".
@@ -407,8 +407,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     fn for_key(&self, key: &impl KeyOf<K>) -> Cow<'_, Self> {
         let Some(key_tags) = self.key_tags.clone() else { return Cow::Borrowed(self) };
         let key = key.to_key();
-        let value_tags = Arc::clone(&self.engine.tags);
-        let engine = self.engine.clone().with_tags(move |value| [value_tags(value), key_tags(&key, value)].concat());
+        let engine = self.engine.clone().with_further_tags(move |value| key_tags(&key, value));
         Cow::Owned(Self { engine, config: Arc::clone(&self.config), key_tags: None })
     }
 

@@ -6,10 +6,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::config::Config;
 use crate::{
-    codec::Codec,
     engine::{
-        Engine, Fingerprint, Hashes, Mode, Observed, Reporter, Shared, Sharing, Source, TagsOf, shadow_key,
-        unordered_hash,
+        Engine, Fingerprint, Hashes, Mode, Observed, Reporter, Shared, Sharing, Source, shadow_key, unordered_hash,
     },
     key::Key,
     monitor::ExecutionResult,
@@ -31,9 +29,9 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
 
     /// Runs the work of one caller.
     pub(super) async fn run<E>(&self, key: &Key, work: impl Future<Output = Result<T, E>>) -> Result<Shared<T>, E> {
-        let mut monitored = self.engine.monitor.request(|| "");
+        let mut monitored = self.engine.monitor().request(|| "");
         let mut execution = monitored.call_alone(self.mode.text());
-        let reporter = self.observe(key, &self.engine.tags);
+        let reporter = self.observe(key, self.engine);
 
         let result = work.await;
         execution.set(ExecutionResult::of_bypass(&result));
@@ -47,7 +45,7 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
     pub(super) async fn run_many<K, Fut, V, E>(
         &self,
         ids: Vec<K>,
-        locate: impl Fn(&K) -> (Key, Arc<TagsOf<T>>),
+        locate: impl Fn(&K) -> (Key, Engine<T>),
         load: impl FnOnce(Vec<K>) -> Fut,
     ) -> Result<Vec<(K, T)>, E>
     where
@@ -56,9 +54,9 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
         V: IntoIterator<Item = (K, T)>,
     {
         let start = |id: &K| {
-            self.engine.monitor.request(|| "").set(|| Source::Bypassed(self.mode).into());
-            let (key, tags) = locate(id);
-            (id.clone(), self.observe(&key, &tags))
+            self.engine.monitor().request(|| "").set(|| Source::Bypassed(self.mode).into());
+            let (key, engine) = locate(id);
+            (id.clone(), self.observe(&key, &engine))
         };
         let mut wanted: HashMap<_, _> = ids.iter().map(start).collect();
 
@@ -79,15 +77,11 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
         loaded
     }
 
-    fn observe(&self, key: &Key, tags: &Arc<TagsOf<T>>) -> Option<Reporter<ShadowedCall<T>>> {
+    /// `engine` is the one that knows the tags of this key.
+    fn observe(&self, key: &Key, engine: &Engine<T>) -> Option<Reporter<ShadowedCall<T>>> {
         let rollout = &self.config.rollout;
         let shadow = rollout.shadow(self.mode, self.engine).filter(|_| rollout.sample.contains(|| key.canonical()))?;
-        let call = ShadowedCall {
-            key: shadow_key(key),
-            config: Arc::clone(self.config),
-            codec: Arc::clone(&self.engine.codec),
-            tags: Arc::clone(tags),
-        };
+        let call = ShadowedCall { key: shadow_key(key), config: Arc::clone(self.config), engine: engine.clone() };
         shadow.observe(call, shadow.monitor.route("", true), &self.config.options)
     }
 }
@@ -96,8 +90,7 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
 struct ShadowedCall<T> {
     key: Key,
     config: Arc<Config<T>>,
-    codec: Arc<dyn Codec<T>>,
-    tags: Arc<TagsOf<T>>,
+    engine: Engine<T>,
 }
 
 enum Output<T> {
@@ -107,12 +100,12 @@ enum Output<T> {
     Failed,
 }
 
-impl<T: 'static> ShadowedCall<T> {
+impl<T: Clone + Send + Sync + 'static> ShadowedCall<T> {
     /// Returns the hash of the encoded value, and for JSON also the hash that ignores the order of members.
     fn hashes(&self, output: &Output<T>) -> Option<(u64, Option<u64>)> {
         match output {
             Output::Value(value) => {
-                self.codec.encode(value).ok().map(|bytes| (xxh3_64(&bytes), unordered_hash(&bytes)))
+                self.engine.encode(value).ok().map(|bytes| (xxh3_64(&bytes), unordered_hash(&bytes)))
             }
             Output::Absent => Some((0, None)),
             Output::Failed => None,
@@ -120,7 +113,7 @@ impl<T: 'static> ShadowedCall<T> {
     }
 }
 
-impl<T: Send + Sync + 'static> Observed for ShadowedCall<T> {
+impl<T: Clone + Send + Sync + 'static> Observed for ShadowedCall<T> {
     type Output = Output<T>;
 
     fn key(&self) -> Key {
@@ -144,9 +137,9 @@ impl<T: Send + Sync + 'static> Observed for ShadowedCall<T> {
 
     fn sharing(&self, output: &Output<T>) -> Sharing {
         let Output::Value(value) = output else { return Sharing::Failed };
-        let tags = (self.tags)(value);
+        let tags = self.engine.tags_of(value);
         match self.config.lifetimes(value) {
-            _ if self.codec.encode(value).is_err() => Sharing::Waiting { reason: "codec", tags },
+            _ if self.engine.encode(value).is_err() => Sharing::Waiting { reason: "codec", tags },
             (fresh, stale) if fresh.is_zero() && stale.is_zero() => Sharing::Waiting { reason: "no_ttl", tags },
             (fresh, stale) => Sharing::Stored { fresh, stale, tags },
         }

@@ -195,8 +195,8 @@ impl Shadow {
 
         for _ in 0..MAX_KEYS {
             let key = request.key();
-            let answer = match self.engine.reader.local(&key) {
-                Some(found) => Answer::Value(found.value, Source::Hit { age: found.age }),
+            let answer = match self.engine.local_hit(&key) {
+                Some((found, _)) => Answer::Value(found.value, Source::Hit { age: found.age }),
                 None => {
                     Box::pin(self.engine.coalesce(key.clone(), lead(trial, &key, &self.versions, &self.races), call))
                         .await

@@ -190,7 +190,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     fn limit_outer_ttl(&self, value: &T, window: &Window, began: Instant) {
         let (fresh, stale) = self.config.lifetimes(value);
         let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale) };
-        let fresh_time = window.fresh_time(&self.engine.ledger, &(self.engine.tags)(value), lifetimes, began);
+        let fresh_time = self.engine.fresh_time(window, &self.engine.tags_of(value), lifetimes, began);
         limit_own_ttl(fresh_time.derived(Duration::ZERO));
     }
 
@@ -203,7 +203,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         pulse: Arc<Pulse>,
     ) -> Result<T, NotLoaded> {
         let departures: Arc<Departures> = self.engine.process_state().get();
-        let monitor = self.engine.monitor.clone();
+        let monitor = self.engine.monitor().clone();
         let digest = key.digest();
         let arrived = Instant::now();
         miss.is_retry = departures.take_retry(digest);

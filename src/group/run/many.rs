@@ -79,7 +79,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         V: IntoIterator<Item = (Id, T)> + 'static,
         E: Send + 'static,
     {
-        let monitor = self.engine.monitor.clone();
+        let monitor = self.engine.monitor().clone();
         let of_caller = RecentWrite::current();
         let load = Arc::new(Mutex::new(move |ids| {
             let mut execution = monitor.execution(|| "", None);
@@ -116,7 +116,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             let mut missing: Vec<Id> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
             if let Some(unshared) = self.unshared() {
                 let query = |ids| lock(&without_permit)(ids);
-                let locate = |id: &Id| (self.key(id), Arc::clone(&self.for_key(id).engine.tags));
+                let locate = |id: &Id| (self.key(id), self.for_key(id).engine.clone());
                 values.extend(unshared.run_many(missing, locate, query).await?);
                 continue;
             }
@@ -146,7 +146,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             let key = self.key(&id);
             values.push((id, self.stand_in(&key).await?.into_shared().value));
         }
-        self.engine.monitor.refresh_failed();
+        self.engine.monitor().refresh_failed();
         Some(values)
     }
 

@@ -34,7 +34,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         let of_caller = RecentWrite::current();
         let work: Work<T> = Box::new(move |mut start| {
             // The query of a batch is counted once, for all its ids.
-            let execution = (run.kind() != CallKind::Batch).then(|| group.engine.monitor.execution(|| "", Some(&key)));
+            let execution =
+                (run.kind() != CallKind::Batch).then(|| group.engine.monitor().execution(|| "", Some(&key)));
             let result = RecentWrite::scope(start.recent_write.or(of_caller), work(&mut start));
             Box::pin(async move {
                 let result = result.await;
@@ -88,7 +89,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             NotLoaded::Failed => self.stand_in(key).await.map(Arc::new),
         };
         if start.refreshes || stand_in.is_some() {
-            self.engine.monitor.refresh_failed();
+            self.engine.monitor().refresh_failed();
         }
 
         match stand_in {
@@ -103,7 +104,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         loop {
             failed.notified().await;
             if let Some(stand_in) = self.stand_in(key).await {
-                self.engine.monitor.refresh_failed();
+                self.engine.monitor().refresh_failed();
                 return stand_in.into_shared();
             }
         }
@@ -126,6 +127,6 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         !window.is_zero()
             && !stored.tags.is_job()
             && stored.stored_at.elapsed() < stored.fresh.saturating_add(window)
-            && self.engine.ledger.judge(stored.subject(), Use::InsteadOfError).is_usable()
+            && self.engine.judge(stored, Use::InsteadOfError).is_usable()
     }
 }

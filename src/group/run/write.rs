@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::Group;
 use crate::{
-    backend::{BackendError, Lifetimes, Purge, Record, Tag, WriteKind},
+    backend::{BackendError, Lifetimes, Purge, Record, Tag, Tags, WriteKind},
     group::{key::GroupKey, key_type::KeyOf},
     key::Key,
     monitor::invalidation,
@@ -73,7 +73,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         };
         let fresh = self.config.jittered(fresh);
         let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(on_error) };
-        let tags = self.engine.tags(value);
+        // No earlier purge concerns a value that is stored without work.
+        let tags = Tags { tags: self.engine.tags_of(value), ..Tags::default() };
         self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
     }
 

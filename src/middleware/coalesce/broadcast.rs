@@ -17,7 +17,7 @@ use tokio::{
 
 use super::storing::Storing;
 use crate::{
-    backend::{Fence, FreshTime, Lifetimes, Subject, Tags, Use, Validity},
+    backend::{Fence, FreshTime, Lifetimes, Tags, Validity},
     engine::{Announce, Announcement, Served, Start, Uncoordinated, Window},
     key::Key,
     middleware::{
@@ -110,20 +110,15 @@ impl LeaderStart {
         let freshness = response.freshness();
         let lifetimes =
             Lifetimes { fresh: freshness.fresh_for(), stale: freshness.stale_for(), keep: context.kept_for(freshness) };
-        let fresh = self.window.fresh_time(&context.engine.ledger, response.tags(), lifetimes, self.started);
+        let fresh = context.engine.fresh_time(&self.window, response.tags(), lifetimes, self.started);
         fresh.is_provisional.then_some(fresh.length)
     }
 
     /// Returns whether a write has removed or expired the response, so that a request that joins now would wait in vain.
     fn is_purged(&self, context: &Context, response: &StoredResponse) -> bool {
         let tags = self.window.tags(response.tags().to_vec());
-        !self.window.judge(&context.engine.ledger, &tags, &Lifetimes::default(), self.started).is_usable()
-            || !self.judge_join(context, &tags).is_usable()
-    }
-
-    fn judge_join(&self, context: &Context, tags: &Tags) -> Validity {
-        let ledger = &context.engine.ledger;
-        ledger.judge(Subject::Result(tags, self.window.provenance()), Use::Join(ledger.stamp(), None))
+        !context.engine.judge_storing(&self.window, &tags, &Lifetimes::default(), self.started).is_usable()
+            || !context.engine.judge_joining(&self.window, &tags).is_usable()
     }
 }
 
@@ -191,7 +186,7 @@ pub(super) async fn share_body(
         (None, Following::Soon) => {
             // After a purge, later requests wait in vain until the flight ends.
             let purged = async {
-                storing.context.engine.ledger.until(|| start.is_purged(storing.context, head)).await;
+                storing.context.engine.until_verdict(|| start.is_purged(storing.context, head)).await;
                 sleep(LAST_CHANCE).await;
             };
             tokio::select! {
@@ -309,7 +304,7 @@ impl Broadcast<'_> {
     /// Returns the verdict on keeping the body for this time.
     fn judge(&self, fresh: Duration) -> Validity {
         let lifetimes = Lifetimes { fresh, ..Lifetimes::default() };
-        self.start.window.judge(&self.context.engine.ledger, &self.tags(), &lifetimes, self.start.started)
+        self.context.engine.judge_storing(&self.start.window, &self.tags(), &lifetimes, self.start.started)
     }
 
     fn is_purged(&self) -> bool {
@@ -318,12 +313,12 @@ impl Broadcast<'_> {
 
     /// Returns whether no write concerns a request that joins now.
     fn is_current(&self) -> bool {
-        self.start.judge_join(self.context, &self.tags()).is_current()
+        self.context.engine.judge_joining(&self.start.window, &self.tags()).is_current()
     }
 
     /// Waits until it is time to offer the body again: after `pause`, or after a purge, for which later requests must not wait.
     async fn until_next_look(&self, pause: Duration) {
-        let _ = timeout(pause, self.context.engine.ledger.until(|| self.is_purged())).await;
+        let _ = timeout(pause, self.context.engine.until_verdict(|| self.is_purged())).await;
     }
 
     fn announce(&self) -> Served {
@@ -477,7 +472,7 @@ impl Broadcast<'_> {
                     return Reach::All;
                 },
                 // Later requests would wait in vain after an expiry too.
-                _ = timeout(LOOK, self.context.engine.ledger.until(|| !self.is_current())) => {}
+                _ = timeout(LOOK, self.context.engine.until_verdict(|| !self.is_current())) => {}
             }
         }
 

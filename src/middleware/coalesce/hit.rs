@@ -34,7 +34,7 @@ pub(crate) fn hit_key(context: &Context, base: &Key, conditions: &RequestConditi
 /// Returns the response under `key`, if it is fresh and in the memory of this process. Such a hit needs no future.
 pub(crate) fn local_hit(context: &Context, key: &Key, conditions: &RequestConditions, head: &Parts) -> Option<Reply> {
     let headers = &head.headers;
-    let Hit { value, age, fence, .. } = context.engine.reader.local(key)?;
+    let (Hit { value, age, fence, .. }, _) = context.engine.local_hit(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
     if !value.serves(context.access(key), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
@@ -46,7 +46,7 @@ pub(crate) fn local_hit(context: &Context, key: &Key, conditions: &RequestCondit
 /// Returns whether [`remote_hit`] is worth a round trip: this replica has seen the response, and it should still be fresh.
 pub(crate) fn expects_remote_hit(context: &Context, key: &Key, headers: &HeaderMap) -> bool {
     // Only a flight can tell whether a request from a gateway is part of the refresh of this very response.
-    context.engine.reader.expects_hit(key) && ancestor_flights(headers, key) == Ancestors::default()
+    context.engine.expects_hit(key) && ancestor_flights(headers, key) == Ancestors::default()
 }
 
 /// Reads the response under `key`, a variant of `base`. If it cannot answer the request, returns the read for the flight that follows.
@@ -57,7 +57,7 @@ pub(crate) async fn remote_hit(
     conditions: &RequestConditions,
     headers: &HeaderMap,
 ) -> Result<Reply, Read<StoredResponse>> {
-    match context.engine.reader.read(key, context.config.limits.options.wait_timeout).await {
+    match context.engine.read_hit(key, context.config.limits.options.wait_timeout).await {
         Read::Fresh(Hit { value, age, .. })
             if value.serves(context.access(key), headers) && !value.freshness().is_always_validated =>
         {

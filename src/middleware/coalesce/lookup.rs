@@ -217,8 +217,9 @@ pub(crate) async fn find_stored(
     headers: &HeaderMap,
     usage: Use<'_>,
 ) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
-    let local = context.engine.reader.local(&context.variant_of(base, headers));
-    if let Some(found) = local.filter(|found| found.value.serves(context.access(base), headers)) {
+    if let Some((found, _)) = context.engine.local_hit(&context.variant_of(base, headers))
+        && found.value.serves(context.access(base), headers)
+    {
         return Ok(Some(found));
     }
     if context.engine.is_slow(base) {

@@ -34,7 +34,7 @@ impl StoredValue<StoredResponse> {
     /// Gives the response the lifetimes of its record, and the window in which it replaces an error or a queue. Returns `None` if it
     /// was removed.
     pub(crate) fn judged(mut self, context: &Context, usage: Use<'_>) -> Option<Self> {
-        let validity = |stored: &Self| context.engine.ledger.judge(stored.subject(), usage);
+        let validity = |stored: &Self| context.engine.judge(stored, usage);
         if self.for_waiters {
             let validity = validity(&self);
             return Some(self.marked(validity));

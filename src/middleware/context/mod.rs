@@ -103,13 +103,13 @@ impl Context {
         let engine =
             Arc::new(engine.with_tags(StoredResponse::record_tags).with_fresh_time(StoredResponse::set_fresh_time));
         if config.is_grpc() {
-            engine.monitor.advise_for_grpc();
+            engine.monitor().advise_for_grpc();
         }
 
         Self {
             position: new_position(&config, 0),
             config,
-            monitor: engine.monitor.clone(),
+            monitor: engine.monitor().clone(),
             diagnostics,
             verify_state,
             engine,

@@ -87,7 +87,7 @@ impl Shared {
             response: response.clone(),
             in_store,
             max_delay,
-            _unfinished: engine.unfinished.token(),
+            _unfinished: engine.tasks().token(),
         }
     }
 }

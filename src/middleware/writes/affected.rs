@@ -66,7 +66,7 @@ impl Affected {
         let start = |(key, settle)| {
             let write = Write { kind: self.kind, settle };
             let engine = Arc::clone(&self.context.engine);
-            self.context.engine.unfinished.spawn(async move { engine.write_within_budget(&key, write).await })
+            self.context.engine.tasks().spawn(async move { engine.write_within_budget(&key, write).await })
         };
         let tasks: Vec<_> = self.keys.iter().cloned().map(start).collect();
 

@@ -104,7 +104,7 @@ impl ReadAhead {
         conclude: impl FnOnce(End) -> F + Send + 'static,
     ) -> AnyBody {
         let state = State::Open(Box::new(|end| Box::pin(conclude(end))));
-        let tasks = layer.engine.unfinished.clone();
+        let tasks = layer.engine.tasks().clone();
         HeldEnd { body: self, state, tasks, _attached: layer.engine.attach_write() }.boxed_unsync()
     }
 

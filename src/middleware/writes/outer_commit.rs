@@ -70,7 +70,7 @@ impl Stage {
                 self.body = body.invalidating_unless_complete(&affected);
             }
 
-            let tasks = affected.context.engine.unfinished.clone();
+            let tasks = affected.context.engine.tasks().clone();
             self.invalidation = Some(tasks.spawn_on(async move { affected.settle(outcome).await }, &runtime));
         }
     }
