@@ -56,8 +56,8 @@ const MAX_LISTED: usize = 250_000;
 pub(crate) enum Doubted {
     /// One key or tag of a group, or a list that is longer than a batch.
     Values(Changed),
-    /// With its `settle`.
-    Page(Key, Duration),
+    /// The key of a layer, with its `settle`.
+    Key(Key, Duration),
     Tag(Tag),
 }
 
@@ -79,15 +79,15 @@ type Invalidation = (Doubted, WriteKind);
 /// An entry of the [`ProcessState`].
 #[derive(Default)]
 struct Schedules {
-    /// Apart from the pages, so that the clients of a layer cannot use up their room.
+    /// Apart from the keys of layers, so that the clients of a layer cannot use up their room.
     of_values: HashMap<Invalidation, Schedule>,
-    of_pages: HashMap<Invalidation, Schedule>,
+    of_layers: HashMap<Invalidation, Schedule>,
     warnings: Throttle,
 }
 
 impl Schedules {
     fn table(&mut self, (doubted, _): &Invalidation) -> &mut HashMap<Invalidation, Schedule> {
-        if matches!(doubted, Doubted::Values(_)) { &mut self.of_values } else { &mut self.of_pages }
+        if matches!(doubted, Doubted::Values(_)) { &mut self.of_values } else { &mut self.of_layers }
     }
 }
 
@@ -245,7 +245,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 }
                 is_acknowledged
             }
-            Doubted::Page(ref key, settle) => self.write_within_budget(key, Write { kind, settle }).await,
+            Doubted::Key(ref key, settle) => self.write_within_budget(key, Write { kind, settle }).await,
             Doubted::Tag(tag) => {
                 self.purge_within_budget(Purge::Tags(vec![tag]), kind).await == PurgeStatus::Acknowledged
             }
@@ -259,7 +259,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         match doubted {
             _ if self.ledger.log.has_room_for_expiries(doubted.len()) => self.send(doubted, WriteKind::Expired).await,
             Doubted::Values(changed) => self.try_write(changed, WriteKind::Expired, || true).await,
-            Doubted::Page(..) | Doubted::Tag(_) => true,
+            Doubted::Key(..) | Doubted::Tag(_) => true,
         }
     }
 }
@@ -267,8 +267,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 /// Makes each schedule send one invalidation that `drain` waits for.
 fn hurry_all(state: &ProcessState) {
     let schedules = state.get::<Mutex<Schedules>>();
-    let Schedules { of_values, of_pages, .. } = &mut *lock(&schedules);
-    let mut all: Vec<_> = of_values.values_mut().chain(of_pages.values_mut()).collect();
+    let Schedules { of_values, of_layers, .. } = &mut *lock(&schedules);
+    let mut all: Vec<_> = of_values.values_mut().chain(of_layers.values_mut()).collect();
     all.sort_unstable_by_key(|schedule| schedule.number);
     for schedule in all {
         schedule.urgent = Some(state.unfinished.token());
@@ -319,7 +319,7 @@ impl Task {
             // Under the same lock, or a new failure could be added to a schedule that has ended.
             self.is_done = true;
             table.remove(&self.invalidation);
-            if schedules.of_values.is_empty() && schedules.of_pages.is_empty() {
+            if schedules.of_values.is_empty() && schedules.of_layers.is_empty() {
                 // Frees the tables, and lets the next incident warn again.
                 *schedules = Schedules::default();
             }

@@ -79,6 +79,7 @@ pub(crate) use self::{
     local_flight::WaiterHandle,
     mode::ModeSwitch,
     nesting::{LedKeys, filling_cache, limit_own_ttl},
+    notes::Notes,
     operations::{Engine, Joined},
     options::{MIN_LEASE_TTL, Options},
     own_refresh::{OwnRefresh, TriggeredRefresh},

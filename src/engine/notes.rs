@@ -30,28 +30,32 @@ pub(super) async fn store_note(
 
 /// The store has not answered.
 #[derive(Debug)]
-pub(super) struct Unanswered;
+pub(crate) struct Unanswered;
 
 /// The notes of a layer on one topic, by name.
 #[derive(Clone)]
-pub(super) struct Notes {
-    pub(super) backend: AnyBackend,
-    /// The domain of the keys, which all replicas must agree on.
-    pub(super) topic: &'static str,
-    pub(super) layer: Arc<str>,
+pub(crate) struct Notes {
+    backend: AnyBackend,
+    topic: &'static str,
+    layer: Arc<str>,
 }
 
 impl Notes {
+    /// `topic` is the domain of the keys, which all replicas must agree on.
+    pub(crate) fn new(backend: AnyBackend, topic: &'static str, layer: &str) -> Self {
+        Self { backend, topic, layer: layer.into() }
+    }
+
     fn key(&self, name: &str) -> Key {
         Key::builder(self.topic).part(&*self.layer).part(name).finish()
     }
 
-    pub(super) async fn put_bytes(&self, name: &str, payload: Bytes, ttl: Duration) -> Result<(), Unanswered> {
+    pub(crate) async fn put_bytes(&self, name: &str, payload: Bytes, ttl: Duration) -> Result<(), Unanswered> {
         let stored = timeout(TIMEOUT, store_note(&self.backend, &self.key(name), payload, ttl, Tags::default())).await;
         stored.ok().and_then(Result::ok).ok_or(Unanswered)
     }
 
-    pub(super) async fn get_record(&self, name: &str) -> Result<Option<Found>, Unanswered> {
+    pub(crate) async fn get_record(&self, name: &str) -> Result<Option<Found>, Unanswered> {
         timeout(TIMEOUT, self.backend.get(&self.key(name))).await.ok().and_then(Result::ok).ok_or(Unanswered)
     }
 }

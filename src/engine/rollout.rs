@@ -34,7 +34,7 @@ impl Rollout {
         (IS_ENABLED && mode == Mode::Shadow).then(|| self.shadow.get_or_init(|| Shadow::new(engine)))
     }
 
-    /// Returns the shadow mode that needs to know of a write. During a rollout, a route that is on may change the responses of a clone on trial.
+    /// Returns the shadow mode that needs to know of a write. During a rollout, a clone that is on may change the results of a clone on trial.
     pub(crate) fn shadow_for_write<T>(&self, engine: &Engine<T>) -> Option<&Arc<Shadow>>
     where
         T: Clone + Send + Sync + 'static,

@@ -69,6 +69,8 @@ mod extensions;
 #[cfg(feature = "idempotency")]
 pub mod idempotency;
 mod inner;
+#[expect(clippy::disallowed_methods, reason = "relates the ages of writes to a request")]
+mod journal;
 mod layer;
 mod limits;
 mod outcome;

@@ -84,7 +84,7 @@ pub(crate) use self::{
     lock::{LockHold, LockMonitor},
     log::{is_logged, log, log_due, warn_of_setting},
     outcome::{ExecutionResult, IS_COUNTING, LeaseEvent, LimitUsage, Mismatch, RequestOutcome, StreamEvent},
-    shadow::{ShadowMonitor, ShadowRoute},
+    shadow::{ShadowMonitor, ShadowTally},
     span::{CallerSpan, WorkTrace, in_current_span},
     verified::{Difference, Finding, VerifyMonitor},
 };

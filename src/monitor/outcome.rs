@@ -136,7 +136,6 @@ pub(crate) struct LimitUsage {
 pub(crate) struct Mismatch<'a> {
     /// Executions that ran at the same time have differed, so the data has hardly changed between them.
     pub(crate) is_concurrent: bool,
-    pub(crate) is_grpc: bool,
     /// The names of the parts that differ, such as `body`.
     pub(crate) result: Vec<&'a str>,
     /// The names of the request headers and cookies that differ.

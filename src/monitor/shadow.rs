@@ -39,13 +39,19 @@ const SHOWN: Duration = Duration::from_secs(300);
 /// The findings of one layer or group.
 pub(crate) struct ShadowMonitor {
     layer: Arc<str>,
-    routes: RwLock<RouteTable<ShadowRoute>>,
+    routes: RwLock<RouteTable<ShadowTally>>,
     warnings: Throttle,
 }
 
-/// The findings for one route. Clones count together. In the row "other", it also has the route of its request, which the log names.
+/// The findings for one route of a layer, or for a group. Clones count together.
 #[derive(Clone)]
-pub(crate) struct ShadowRoute(Arc<Route>, Option<Arc<str>>);
+pub(crate) struct ShadowTally {
+    row: Arc<Route>,
+    /// In the row "other", the route of its request, which the log names.
+    own_name: Option<Arc<str>>,
+    /// The mismatches of gRPC calls have other remedies.
+    is_grpc: bool,
+}
 
 struct Route {
     layer: Arc<str>,
@@ -87,16 +93,16 @@ impl ShadowMonitor {
     }
 
     /// Returns the route with this name, which is empty for a group. The application has chosen a name that `is_declared`.
-    pub(crate) fn route(&self, name: &str, is_declared: bool) -> ShadowRoute {
+    pub(crate) fn route(&self, name: &str, is_declared: bool) -> ShadowTally {
         let routes = read_lock(&self.routes);
         let known = routes.get(routes.label(name, is_declared)).cloned();
         drop(routes);
 
-        let new = |label: &str| ShadowRoute::new(&self.layer, label);
-        let ShadowRoute(route, _) =
+        let new = |label: &str| ShadowTally::new(&self.layer, label);
+        let ShadowTally { row, .. } =
             known.unwrap_or_else(|| write_lock(&self.routes).route(name, is_declared, new).clone());
-        let own_name = (*route.name != *name).then(|| name.into());
-        ShadowRoute(route, own_name)
+        let own_name = (*row.name != *name).then(|| name.into());
+        ShadowTally { row, own_name, is_grpc: false }
     }
 
     /// Counts a request that is not observed, because `limit` others are.
@@ -114,15 +120,15 @@ impl ShadowMonitor {
     #[cfg(feature = "admin")]
     pub(super) fn predictions(&self) -> Vec<Prediction> {
         let routes = read_lock(&self.routes);
-        routes.values().filter_map(ShadowRoute::prediction).collect()
+        routes.values().filter_map(ShadowTally::prediction).collect()
     }
 }
 
-impl ShadowRoute {
+impl ShadowTally {
     fn new(layer: &Arc<str>, name: &str) -> Self {
         let series = |metric| Series::new(metric, &[("layer", layer), ("route", name)]);
-        let route = Self(
-            Arc::new(Route {
+        let route = Self {
+            row: Arc::new(Route {
                 layer: Arc::clone(layer),
                 name: name.into(),
                 requests: series("singleflight_shadow_requests_total"),
@@ -130,8 +136,9 @@ impl ShadowRoute {
                 findings: Mutex::default(),
                 warnings: Throttle::new(),
             }),
-            None,
-        );
+            own_name: None,
+            is_grpc: false,
+        };
 
         // Prometheus sees no increase when a counter appears with its first event.
         for is_concurrent in [true, false] {
@@ -140,27 +147,31 @@ impl ShadowRoute {
         route
     }
 
+    pub(crate) fn of_grpc(self, is_grpc: bool) -> Self {
+        Self { is_grpc, ..self }
+    }
+
     fn findings(&self) -> MutexGuard<'_, Findings> {
-        lock(&self.0.findings)
+        lock(&self.row.findings)
     }
 
     fn mismatches(&self, is_concurrent: bool) -> Series {
         let kind = if is_concurrent { "concurrent" } else { "over_time" };
-        let labels = [("layer", &*self.0.layer), ("route", &self.0.name), ("kind", kind)];
+        let labels = [("layer", &*self.row.layer), ("route", &self.row.name), ("kind", kind)];
         Series::new("singleflight_shadow_mismatches_total", &labels)
     }
 
     /// Returns the layer and the route, as the log names them.
     fn subject(&self) -> String {
-        match self.1.as_deref().unwrap_or(&self.0.name) {
-            "" => format!("{:?}", self.0.layer),
-            route => format!("{:?}, route {route:?}", self.0.layer),
+        match self.own_name.as_deref().unwrap_or(&self.row.name) {
+            "" => format!("{:?}", self.row.layer),
+            route => format!("{:?}, route {route:?}", self.row.layer),
         }
     }
 
     /// Counts a request. A summary follows within a minute, even if it is the last one.
     pub(crate) fn request(&self, now: Instant) {
-        self.0.requests.frequent_counter(now).increment(1);
+        self.row.requests.frequent_counter(now).increment(1);
         let mut findings = self.findings();
         findings.requests += 1;
         findings.last_request = Some(now);
@@ -168,7 +179,7 @@ impl ShadowRoute {
         drop(findings);
 
         if !was_due && let Ok(runtime) = Handle::try_current() {
-            runtime.spawn(Self(Arc::clone(&self.0), None).summarize());
+            runtime.spawn(Self { own_name: None, ..self.clone() }.summarize());
         }
     }
 
@@ -185,7 +196,7 @@ impl ShadowRoute {
     /// Counts an execution that the mode "on" would need as well.
     pub(crate) fn execution(&self, reason: &'static str, now: Instant) {
         let new = || {
-            let labels = [("layer", &*self.0.layer), ("route", &self.0.name), ("reason", &label(reason))];
+            let labels = [("layer", &*self.row.layer), ("route", &self.row.name), ("reason", &label(reason))];
             (0, Series::new("singleflight_shadow_executions_total", &labels))
         };
         let mut findings = self.findings();
@@ -203,7 +214,7 @@ impl ShadowRoute {
 
     /// Counts a result that equals the one that its request would have received.
     pub(crate) fn agreement(&self, now: Instant) {
-        self.0.comparisons.frequent_counter(now).increment(1);
+        self.row.comparisons.frequent_counter(now).increment(1);
         let mut findings = self.findings();
         findings.comparisons += 1;
         findings.credit = MAX_CREDIT.min(findings.credit + 1);
@@ -221,7 +232,7 @@ impl ShadowRoute {
 
     pub(crate) fn mismatch(&self, mismatch: &Mismatch<'_>) {
         self.mismatches(mismatch.is_concurrent).counter().increment(1);
-        self.0.comparisons.counter().increment(1);
+        self.row.comparisons.counter().increment(1);
         let mut findings = self.findings();
         findings.comparisons += 1;
         count_names(&mut findings.result, &mismatch.result);
@@ -231,14 +242,9 @@ impl ShadowRoute {
         drop(findings);
 
         log_due!(
-            WARN EACH_MINUTE, self.0.warnings, "mismatch", mismatch.is_concurrent;
-            "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.0.name.is_empty())
+            WARN EACH_MINUTE, self.row.warnings, "mismatch", mismatch.is_concurrent;
+            "shadow mode of {}: {}", self.subject(), explanation(mismatch, self.row.name.is_empty(), self.is_grpc)
         );
-    }
-
-    /// Returns whether rules can name the route, which a group does not have.
-    pub(crate) fn has_path(&self) -> bool {
-        !self.0.name.is_empty()
     }
 
     /// Counts the write routes that have preceded a mismatch.
@@ -251,7 +257,7 @@ impl ShadowRoute {
     /// Logs that a result has changed without a write, soon after it was computed for an invalidation.
     pub(crate) fn changed_after_refill(&self) {
         log_due!(
-            WARN EACH_MINUTE, self.0.warnings, "lag";
+            WARN EACH_MINUTE, self.row.warnings, "lag";
             "shadow mode of {}: an old result would be cached again right after its invalidation, because the write became visible \
              only later, as with a lagging database, a commit after the response or a second cache: set `settle` to more than that \
              delay",
@@ -263,8 +269,8 @@ impl ShadowRoute {
     fn prediction(&self) -> Option<Prediction> {
         let findings = self.findings();
         (findings.last_request?.elapsed() < SHOWN).then(|| Prediction {
-            layer: self.0.layer.to_string(),
-            route: self.0.name.to_string(),
+            layer: self.row.layer.to_string(),
+            route: self.row.name.to_string(),
             requests: findings.requests,
             executions: findings.executions.iter().map(|(reason, (count, _))| (label(reason), *count)).collect(),
             comparisons: findings.comparisons,
@@ -308,7 +314,7 @@ fn count_names(counts: &mut Names, names: &[&str]) {
 }
 
 /// Returns what has differed, and the remedy.
-fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
+fn explanation(mismatch: &Mismatch<'_>, is_group: bool, is_grpc: bool) -> String {
     let list = |names: &[&str]| match names.split_at_checked(LOGGED_NAMES) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
@@ -323,7 +329,7 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool) -> String {
     }
 
     let result = list(&mismatch.result);
-    if mismatch.is_grpc {
+    if is_grpc {
         let finding = match mismatch.is_concurrent {
             true => format!("concurrent calls would share a reply although theirs differ in: {result}"),
             false => format!(

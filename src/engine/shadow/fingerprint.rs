@@ -17,21 +17,12 @@ use crate::{
 /// Begins each payload. No stored response and no value of this crate's codecs does.
 const MAGIC: &[u8] = b"\xfeshadow 1";
 
-/// The maximum number of names in each list. Clients choose the headers of requests.
-const MAX_NAMES: usize = 96;
-
-/// The maximum length of a name.
-const MAX_NAME: usize = 64;
-
-/// Stands for all names beyond these limits, so that a difference among them is still reported.
-const FURTHER: &str = "further headers or cookies";
-
 /// Hashes of a result and of its request, from which neither can be restored.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fingerprint {
-    /// The hash of the whole result, or `None` if it cannot be compared, such as a 304.
+    /// The hash of the whole result, or `None` if it cannot be compared.
     pub(crate) digest: Option<u64>,
-    /// The hashes of its parts, such as the body or a header.
+    /// The hashes of its named parts.
     pub(crate) result: Hashes,
     /// The same for the request.
     pub(crate) request: Hashes,
@@ -75,9 +66,13 @@ pub(crate) struct Hashes(BTreeMap<String, u16>);
 impl Hashes {
     /// Adds a value. Several values with one name count in their order.
     pub(crate) fn add(&mut self, name: &str, value: &[u8]) {
-        let has_room = name.len() <= MAX_NAME && (self.0.len() < MAX_NAMES || self.0.contains_key(name));
-        let hash = self.0.entry(if has_room { name } else { FURTHER }.to_owned()).or_default();
+        let hash = self.0.entry(name.to_owned()).or_default();
         *hash = xxhash_rust::xxh3::xxh3_64_with_seed(value, u64::from(*hash)) as u16;
+    }
+
+    /// Returns whether a value with this name would keep the number of names within `max_names`.
+    pub(crate) fn has_room_for(&self, name: &str, max_names: usize) -> bool {
+        self.0.len() < max_names || self.0.contains_key(name)
     }
 
     /// Returns the names that have another value in `other`, or that only one of them has.
@@ -129,7 +124,7 @@ mod tests {
         let marked = Arc::new(Fingerprint {
             digest: Some(7),
             unchanged_refill: Some(Duration::MAX),
-            unordered: Some((8, hashes(&[("body", "1")]))),
+            unordered: Some((8, hashes(&[("value", "1")]))),
             ..Fingerprint::default()
         });
         let new = FingerprintCodec.encode(&marked).unwrap();
@@ -138,18 +133,5 @@ mod tests {
         assert_eq!(postcard::from_bytes::<Fingerprint>(&new[MAGIC.len()..]).unwrap(), plain);
         assert_eq!(*FingerprintCodec.decode(old.into()).unwrap(), plain);
         assert_eq!(FingerprintCodec.decode(new).unwrap(), marked);
-    }
-
-    /// Fails if a client can make a record large, or if a difference beyond the limit goes unnoticed.
-    #[test]
-    fn invented_names_are_bounded() {
-        let [one, other] = ["1", "2"].map(|value| {
-            let mut hashes = Hashes::default();
-            (0..1000).for_each(|name| hashes.add(&name.to_string(), b""));
-            hashes.add("last", value.as_bytes());
-            hashes
-        });
-        assert_eq!((one.0.len(), one.differences(&other)), (MAX_NAMES + 1, vec![FURTHER]));
-        assert_eq!(hashes(&[(&"x".repeat(MAX_NAME + 1), "")]).0.into_keys().collect::<Vec<_>>(), [FURTHER]);
     }
 }

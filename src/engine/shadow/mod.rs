@@ -1,11 +1,12 @@
 //! Shadow mode: finds out what would be shared, while each caller runs its own work.
 //!
 //! Beside each request, a task takes part in a real flight, under a variant of the request's key. The result of that flight is not the
-//! response, but its [`Fingerprint`]. So the prediction follows the same protocol as the mode "on", across replicas, with its
+//! request's own result, but its [`Fingerprint`]. So the prediction follows the same protocol as the mode "on", across replicas, with its
 //! lifetimes, refreshes, invalidations and purges. No request waits for it.
+//!
+//! A layer or group supplies all that it knows about a request through [`Observed`].
 
 mod fingerprint;
-mod journal;
 mod overlaps;
 mod prediction;
 mod races;

@@ -1,6 +1,6 @@
 //! Tells a difference between concurrent executions from a change over time.
 //!
-//! With a TTL, nearly all requests are compared with a cached fingerprint, which is older than they are. A response that differs for each
+//! With a TTL, nearly all requests are compared with a cached fingerprint, which is older than they are. A result that differs for each
 //! user would then look like one that was edited once. So each execution is also compared with the previous one on this replica.
 
 use std::sync::Mutex;

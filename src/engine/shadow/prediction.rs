@@ -16,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     fingerprint::{Fingerprint, FingerprintCodec},
-    journal::Journal,
     overlaps::{Execution, Overlaps},
     races::Races,
     trial::{End, Forecast, Observed, Reporter, Sharing, Trial},
@@ -31,7 +30,7 @@ use crate::{
         table::Table,
     },
     key::Key,
-    monitor::{Mismatch, Monitor, ShadowMonitor, ShadowRoute},
+    monitor::{Mismatch, Monitor, ShadowMonitor, ShadowTally},
     protocol::flight::Uncoordinated,
 };
 
@@ -62,7 +61,6 @@ pub(crate) struct Shadow {
     /// The same without concurrent mismatches, which do not show when a result has changed.
     versions: Arc<Overlaps>,
     races: Arc<Races>,
-    journal: Journal,
     created: Instant,
     /// The seconds from `created` to the last observed request.
     last_observed: AtomicU64,
@@ -78,14 +76,13 @@ impl Shadow {
         // No real request waits or is refreshed, so the usual metrics and warnings must not say so.
         engine.table = Arc::new(Table::for_shadow());
         engine.monitor = Monitor::muted(name);
-        // During an outage, the memory for copies belongs to the routes that are on.
+        // During an outage, the memory for copies belongs to the layers and groups that are on.
         engine.has_copies = false;
 
         let monitor = Arc::new(ShadowMonitor::new(name));
         #[cfg(feature = "admin")]
         real.process_state().process.add_shadow(&monitor);
         Arc::new(Self {
-            journal: Journal::new(real.backend.clone(), name),
             races: Arc::new(Races::new(engine.clone())),
             engine,
             monitor,
@@ -107,22 +104,11 @@ impl Shadow {
         self.races.note_write(duration);
     }
 
-    /// Tells all replicas, in the background, that a write to this route has succeeded.
-    pub(crate) fn note_write(self: &Arc<Self>, route: String) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        let Some(reservation) = self.trials.take(MAX_TRIALS) else { return };
-        let shadow = Arc::clone(self);
-        runtime.spawn(async move {
-            let _reservation = reservation;
-            shadow.journal.add(&route).await
-        });
-    }
-
     /// Starts to observe a request of a layer or group with these options. Returns `None` if too many are observed.
     pub(crate) fn observe<O: Observed>(
         self: &Arc<Self>,
         request: O,
-        route: ShadowRoute,
+        tally: ShadowTally,
         options: &Options,
     ) -> Option<Reporter<O>> {
         // A service may be called outside the runtime that polls its future.
@@ -131,7 +117,7 @@ impl Shadow {
             self.monitor.skipped(MAX_TRIALS);
             return None;
         };
-        let (trial, reporter) = Trial::start(request, route, self.engine.ledger.stamp(), reservation);
+        let (trial, reporter) = Trial::start(request, tally, self.engine.ledger.stamp(), reservation);
         self.last_observed.store(trial.started.duration_since(self.created).as_secs(), Ordering::Relaxed);
         // The other limits protect the real work, so a fingerprint takes no permit of `max_executions`.
         let Options { lease_ttl, wait_timeout, max_work, max_detached, kept_detached, settle, .. } = *options;
@@ -152,7 +138,7 @@ impl Shadow {
             return;
         }
 
-        trial.route.request(trial.started);
+        trial.tally.request(trial.started);
         end.inspect(|end| trial.request.conclude(&end.output, prediction.forecast()));
         match (prediction, end) {
             (Prediction::Received { key, shared, source }, Some(end)) => {
@@ -160,13 +146,13 @@ impl Shadow {
                 let age = execution.started.duration_since(execution.stored);
                 let writes = if shared.unchanged_refill.is_some() && age <= MAX_LAG {
                     // The write that caused the refill needs no rule, so the window ends after it.
-                    Box::pin(self.name_lag(&trial.route, &key, &shared, execution, window.min(age))).await
-                } else if trial.route.has_path() {
-                    Box::pin(self.writes_before(window, trial.started)).await
+                    Box::pin(self.name_lag(trial, &key, &shared, execution, window.min(age))).await
                 } else {
-                    return;
+                    Box::pin(writes_before(trial, window)).await
                 };
-                trial.route.changed_after(&writes);
+                if let Some(writes) = writes {
+                    trial.tally.changed_after(&writes);
+                }
             }
             (Prediction::Uncacheable, end) => {
                 // The cause lies in the results, and this result may show it.
@@ -174,9 +160,9 @@ impl Shadow {
                     Some(Sharing::Refused { reason, .. }) => reason,
                     _ => Uncoordinated::Uncacheable.label(),
                 };
-                trial.route.execution(reason, trial.started);
+                trial.tally.execution(reason, trial.started);
             }
-            (Prediction::Alone(reason), _) => trial.route.execution(reason, trial.started),
+            (Prediction::Alone(reason), _) => trial.tally.execution(reason, trial.started),
             (Prediction::Received { .. } | Prediction::Answered | Prediction::Led, _) => {}
         }
     }
@@ -247,7 +233,7 @@ impl Shadow {
         // A stored fingerprint may have only the digest of the exact bytes.
         let own = (digest != shared_digest).then(|| trial.request.fingerprint(&end.output));
         let Some(own) = own.filter(|own| own.digest != shared.digest) else {
-            trial.route.agreement(trial.started);
+            trial.tally.agreement(trial.started);
             self.versions.replace(execution);
             return None;
         };
@@ -257,12 +243,12 @@ impl Shadow {
             Source::Hit { age } | Source::Stale { age } if !is_concurrent => self.window_of_change(execution, age),
             _ => None,
         };
-        if trial.route.may_be_race(digest) && Box::pin(self.races.explain(trial, end, key, (shared, source))).await {
+        if trial.tally.may_be_race(digest) && Box::pin(self.races.explain(trial, end, key, (shared, source))).await {
             return None;
         }
         let result = own.differences(shared);
         let request = own.request.differences(&shared.request);
-        trial.route.mismatch(&Mismatch { is_concurrent, is_grpc: trial.request.is_grpc(), result, request });
+        trial.tally.mismatch(&Mismatch { is_concurrent, result, request });
         Some((execution, window?))
     }
 
@@ -277,31 +263,20 @@ impl Shadow {
         }
     }
 
-    /// Returns the write routes that have succeeded in the `window` before a request that has `started` then.
-    async fn writes_before(&self, window: Duration, started: Instant) -> Vec<String> {
-        let mut writes = self.journal.routes_within(window, started).await;
-        if writes.is_empty() {
-            // A handler commits before it responds.
-            sleep(WRITE_MARGIN).await;
-            writes = self.journal.routes_within(window + WRITE_MARGIN, started).await;
-        }
-        writes
-    }
-
     /// Reports a `change` that came soon after the `refill` for an invalidation. Unless another write in the `window` before it explains
     /// it, the refill has read data from before its write. Returns those other writes.
-    async fn name_lag(
+    async fn name_lag<O: Observed>(
         &self,
-        route: &ShadowRoute,
+        trial: &Trial<O>,
         key: &Key,
         refill: &Fingerprint,
         change: Execution,
         window: Duration,
-    ) -> Vec<String> {
-        // A handler commits before it responds.
+    ) -> Option<Vec<String>> {
+        // A write commits before it is noted.
         sleep(WRITE_MARGIN).await;
-        let writes = self.journal.routes_within(window, change.started).await;
-        if !writes.is_empty() && route.has_path() {
+        let writes = trial.request.writes_within(window, change.started).await;
+        if writes.as_ref().is_some_and(|writes| !writes.is_empty()) {
             return writes;
         }
 
@@ -315,10 +290,21 @@ impl Shadow {
                 && refill.unchanged_refill.is_some_and(|fresh| stored.fresh + TICK >= fresh)
         });
         if is_steady && is_lasting {
-            route.changed_after_refill();
+            trial.tally.changed_after_refill();
         }
-        Vec::new()
+        None
     }
+}
+
+/// Returns the writes that have succeeded in the `window` before a request.
+async fn writes_before<O: Observed>(trial: &Trial<O>, window: Duration) -> Option<Vec<String>> {
+    let writes = trial.request.writes_within(window, trial.started).await?;
+    if !writes.is_empty() {
+        return Some(writes);
+    }
+    // A write commits before it is noted.
+    sleep(WRITE_MARGIN).await;
+    trial.request.writes_within(window + WRITE_MARGIN, trial.started).await
 }
 
 /// The way in which a request would be answered.
@@ -369,7 +355,7 @@ fn lead<O: Observed>(
                 return WorkResult::Declined;
             }
             let Some(End { output, at }) = end else {
-                trial.route.execution("cancelled", began);
+                trial.tally.execution("cancelled", began);
                 return WorkResult::Declined;
             };
 
@@ -385,7 +371,7 @@ fn lead<O: Observed>(
                 (Sharing::Stored { .. }, None) if start.refreshes => "refresh",
                 _ => sharing.reason(),
             };
-            trial.route.execution(reason, began);
+            trial.tally.execution(reason, began);
             let fingerprint = |tags: Vec<_>| {
                 let is_doubtful = races.is_invalidated(&trial, &key, &tags);
                 Fingerprint { tags, is_doubtful, ..trial.request.fingerprint(output) }

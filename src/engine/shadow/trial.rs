@@ -9,13 +9,13 @@ use crate::{
     backend::{Stamp, Tag},
     engine::budget::Reservation,
     key::Key,
-    monitor::ShadowRoute,
+    monitor::ShadowTally,
 };
 
 /// Returns the key of the fingerprints for `key`. No request has it. As a variant, it is invalidated together with `key`, also by
 /// replicas that know no shadow mode.
 pub(crate) fn shadow_key(key: &Key) -> Key {
-    // A value of a header contains no zero.
+    // The text that layers put into their variants contains no zero.
     key.variant(b"\0shadow")
 }
 
@@ -57,9 +57,10 @@ pub(crate) trait Observed: Send + Sync + 'static {
         let _ = (output, forecast);
     }
 
-    /// Returns whether the request is a gRPC call, whose mismatches have other remedies.
-    fn is_grpc(&self) -> bool {
-        false
+    /// Returns the names of the writes on all replicas in the `window` before `end`, or since then. `None` if writes have no names.
+    fn writes_within(&self, window: Duration, end: Instant) -> impl Future<Output = Option<Vec<String>>> + Send {
+        let _ = (window, end);
+        async { None }
     }
 
     /// Returns whether an inner layer has handled the request, which then counts there.
@@ -112,7 +113,7 @@ impl Sharing {
 
 pub(super) struct Trial<O: Observed> {
     pub(super) request: O,
-    pub(super) route: ShadowRoute,
+    pub(super) tally: ShadowTally,
     pub(super) started: Instant,
     pub(super) stamp: Stamp,
     /// `None` if the caller has left, or its work has panicked.
@@ -128,13 +129,13 @@ pub(super) struct End<T> {
 impl<O: Observed> Trial<O> {
     pub(super) fn start(
         request: O,
-        route: ShadowRoute,
+        tally: ShadowTally,
         stamp: Stamp,
         reservation: Reservation,
     ) -> (Arc<Self>, Reporter<O>) {
         let trial = Arc::new(Self {
             request,
-            route,
+            tally,
             started: Instant::now(),
             stamp,
             end: SetOnce::new(),

@@ -23,12 +23,12 @@ use crate::{
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length},
-            comparison::Comparable,
+            comparison::{Comparable, add_part},
             selection::Selection,
             semantics::ResponseSemantics,
         },
     },
-    monitor::{Claim, ShadowRoute},
+    monitor::{Claim, ShadowTally},
     semantics::{
         freshness::{Freshness, ResponseTime},
         grpc::response::ResponseClass,
@@ -40,7 +40,7 @@ use crate::{
 
 /// A request that would bypass. It is counted when this is dropped, unless an inner layer has taken over the count.
 pub(crate) struct PredictedBypass {
-    pub(crate) route: ShadowRoute,
+    pub(crate) route: ShadowTally,
     pub(crate) reason: BypassReason,
     pub(crate) claim: Claim,
 }
@@ -261,8 +261,8 @@ impl Observed for Shadowed {
         // Request ids always differ, and would hide the header that matters.
         for (name, line) in self.head.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
             match *name {
-                COOKIE => cookies(line).for_each(|(name, value)| fingerprint.request.add(&name, value)),
-                _ => fingerprint.request.add(name.as_str(), line.as_bytes()),
+                COOKIE => cookies(line).for_each(|(name, value)| add_part(&mut fingerprint.request, &name, value)),
+                _ => add_part(&mut fingerprint.request, name.as_str(), line.as_bytes()),
             }
         }
 
@@ -316,8 +316,8 @@ impl Observed for Shadowed {
         self.context.diagnostics().on_execution(&self.seen, CallResult::Predicted(outcome, &own.head));
     }
 
-    fn is_grpc(&self) -> bool {
-        self.context.config.is_grpc()
+    async fn writes_within(&self, window: Duration, end: Instant) -> Option<Vec<String>> {
+        Some(self.context.journal.routes_within(window, end).await)
     }
 
     fn is_delegated(&self) -> bool {

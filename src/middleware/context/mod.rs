@@ -30,6 +30,7 @@ use super::{
         family::{Family, WrittenKeys},
     },
     diagnostics::{Diagnostics, DiagnosticsState, Obstacle},
+    journal::Journal,
     request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
     response::{
         access::Access,
@@ -61,6 +62,7 @@ pub(crate) struct Context {
     pub(crate) verify_state: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     pub(crate) engine: Arc<Engine<StoredResponse>>,
     pub(crate) shared: Arc<LayersState>,
+    pub(crate) journal: Arc<Journal>,
     position: Arc<Position>,
     /// The same layer at the next depth. One layer can stand on a path several times.
     deeper: OnceLock<Arc<Context>>,
@@ -97,6 +99,7 @@ impl Context {
 
         let diagnostics = DiagnosticsState::of(&backend, &config.keys.layer);
         let verify_state = backend.process_state().named(&config.keys.layer, Arc::default);
+        let journal = Arc::new(Journal::new(backend.clone(), &config.keys.layer));
         let codec: Arc<dyn Codec<StoredResponse>> =
             if config.semantics.has_age() { Arc::new(CodecWithAge) } else { Arc::new(ResponseCodec) };
         let engine = Engine::new(backend, codec, &config.keys.layer);
@@ -114,6 +117,7 @@ impl Context {
             verify_state,
             engine,
             shared,
+            journal,
             deeper: OnceLock::new(),
             has_copies_for_errors: Arc::default(),
         }

@@ -29,11 +29,12 @@ use self::{
 };
 use super::{
     config::{Config, tag_extensions::PurgeTags},
+    journal::Journal,
     outcome::{BypassReason, Outcome},
     request::{position::Position, route_name::KeptRoute},
     response::semantics::ResponseSemantics,
 };
-use crate::{engine::Shadow, semantics::tags::CACHE_GROUP_INVALIDATION};
+use crate::semantics::tags::CACHE_GROUP_INVALIDATION;
 
 /// What is kept of one request between its events. Unless the request is sampled, it allocates nothing.
 #[derive(Default)]
@@ -147,11 +148,11 @@ impl<'a> Diagnostics<'a> {
         }
     }
 
-    /// An HTTP write has succeeded. A shadow mode may need to know of it.
-    pub(crate) fn on_write(self, head: &Parts, response: &response::Parts, shadow: Option<&Arc<Shadow>>) {
+    /// An HTTP write has succeeded. `journal` is set if a shadow mode needs to know of it.
+    pub(crate) fn on_write(self, head: &Parts, response: &response::Parts, journal: Option<&Arc<Journal>>) {
         let layer = self.layer;
-        if let Some(shadow) = shadow {
-            shadow.note_write(write_name(layer.config, head));
+        if let Some(journal) = journal {
+            journal.note_write(write_name(layer.config, head));
         }
         if response.extensions.get::<PurgeTags>().is_none() {
             let has_header = response.headers.contains_key(CACHE_GROUP_INVALIDATION);

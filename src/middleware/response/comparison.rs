@@ -10,6 +10,15 @@ use crate::{engine::Hashes, semantics::headers::must_not_copy};
 /// The headers that are usually computed from the bytes of the body.
 const CHECKSUMS: [&str; 5] = ["content-digest", "content-md5", "digest", "etag", "repr-digest"];
 
+/// The maximum number of names in a list of hashes. Clients choose the headers of requests.
+const MAX_NAMES: usize = 96;
+
+/// The maximum length of a name.
+const MAX_NAME: usize = 64;
+
+/// Stands for all names beyond these limits, so that a difference among them is still reported.
+const FURTHER: &str = "further headers or cookies";
+
 /// A response, as shadow mode and `verify` compare it. Other replicas read its hashes, so they must not change.
 pub(crate) struct Comparable<'a> {
     pub(crate) status: StatusCode,
@@ -43,7 +52,7 @@ impl Comparable<'_> {
     /// Returns the hash of each part, with which a difference can be named.
     pub(crate) fn parts(&self) -> Hashes {
         let mut parts = Hashes::default();
-        self.visit(|name, value| parts.add(name, value));
+        self.visit(|name, value| add_part(&mut parts, name, value));
         parts
     }
 
@@ -66,6 +75,12 @@ impl Comparable<'_> {
     }
 }
 
+/// Adds a part of a request or a response, such as a header or a cookie.
+pub(crate) fn add_part(parts: &mut Hashes, name: &str, value: &[u8]) {
+    let has_room = name.len() <= MAX_NAME && parts.has_room_for(name, MAX_NAMES);
+    parts.add(if has_room { name } else { FURTHER }, value);
+}
+
 /// Returns whether a client would notice if it received this header from the response to another request.
 ///
 /// Times and lifetimes always differ, and the length follows from the body. A client that does not receive its cookie notices that.
@@ -75,4 +90,26 @@ fn is_relevant(name: &HeaderName, must_not_copy: bool) -> bool {
         || ["-duration", "-latency", "-time"].iter().any(|ending| text.ends_with(ending));
     let is_incidental = is_time || matches!(text, "cache-status" | "content-length" | "x-cache");
     *name == SET_COOKIE || !is_incidental && !must_not_copy
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a client can make a record large, or if a difference beyond the limit goes unnoticed.
+    #[test]
+    fn invented_names_are_bounded() {
+        let none = Hashes::default();
+        let [one, other] = ["1", "2"].map(|value| {
+            let mut parts = Hashes::default();
+            (0..1000).for_each(|name| add_part(&mut parts, &name.to_string(), b""));
+            add_part(&mut parts, "last", value.as_bytes());
+            parts
+        });
+        assert_eq!((one.differences(&none).len(), one.differences(&other)), (MAX_NAMES + 1, vec![FURTHER]));
+
+        let mut long = Hashes::default();
+        add_part(&mut long, &"x".repeat(MAX_NAME + 1), b"");
+        assert_eq!(long.differences(&none), [FURTHER]);
+    }
 }

@@ -33,7 +33,7 @@ use crate::{
         route::{self, Route},
         writes::change::change,
     },
-    monitor::{MonitoredExecution, ShadowRoute},
+    monitor::{MonitoredExecution, ShadowTally},
 };
 
 /// A layer that shares nothing.
@@ -244,8 +244,8 @@ impl<'a> OffOrShadow<'a> {
         })
     }
 
-    fn route(self, shadow: &Shadow, head: &Parts) -> ShadowRoute {
+    fn route(self, shadow: &Shadow, head: &Parts) -> ShadowTally {
         let (name, is_declared) = route_name(head, self.context.config.semantics);
-        shadow.monitor.route(&name, is_declared)
+        shadow.monitor.route(&name, is_declared).of_grpc(self.context.config.is_grpc())
     }
 }

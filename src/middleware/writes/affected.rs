@@ -104,7 +104,7 @@ impl Affected {
                 drop(engine.write(key, Write { kind: WriteKind::Unknown, settle: *settle }));
             }
         } else {
-            doubted.extend(self.keys.iter().map(|(key, settle)| Doubted::Page(key.clone(), *settle)));
+            doubted.extend(self.keys.iter().map(|(key, settle)| Doubted::Key(key.clone(), *settle)));
         }
         engine.expect_late_commit(doubted, is_soft, runtime)
     }

@@ -196,7 +196,8 @@ async fn after_request(
     }
     let context = &target.context;
     invalidation("request");
-    context.diagnostics().on_write(&target.head, &head, context.config.rollout.shadow_for_write(&context.engine));
+    let journal = context.config.rollout.shadow_for_write(&context.engine).map(|_| &context.journal);
+    context.diagnostics().on_write(&target.head, &head, journal);
     if may_commit_outside(target) {
         return invalidate(target, outcome, head, body).await;
     }

@@ -1,17 +1,26 @@
-//! Tells all replicas when each write route last succeeded, so that a mismatch can name the writes before it.
+//! Tells all replicas when each write route last succeeded, so that a mismatch in shadow mode can name the writes before it.
 //!
 //! Each route has an empty record, which every write replaces. Its age is the time since the last write, on the clock of the store.
 //! One more record, the index, lists the routes. Only the index is read and then written, and only for a route that it lacks.
 
-use std::{sync::Mutex, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::{
+    runtime::Handle,
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{backend::AnyBackend, bounded::Table, engine::notes::Notes, sync::lock};
+use crate::{
+    backend::AnyBackend,
+    bounded::Table,
+    engine::{Budget, Notes},
+    sync::lock,
+};
 
 /// The maximum number of routes that a replica tells apart. Without a router, clients can invent them.
 const MAX_ROUTES: usize = 200;
@@ -25,6 +34,9 @@ const ANY_ROUTE: &str = "/*";
 /// The number of routes at which the index forgets its oldest one.
 const MAX_INDEXED: usize = 256;
 
+/// The maximum number of writes that wait to be noted. It bounds the memory while the store hangs.
+const MAX_PENDING: usize = 16_384;
+
 /// The lifetime of the records.
 const KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -35,8 +47,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 const INDEX: &str = "";
 
 /// The writes of a layer, on all replicas.
-pub(super) struct Journal {
+pub(crate) struct Journal {
     notes: Notes,
+    pending: Arc<Budget>,
     routes: Mutex<Table<String, (), MAX_ROUTES>>,
     /// Held while the index is changed, so that only other replicas can overwrite the change.
     indexing: tokio::sync::Mutex<()>,
@@ -51,12 +64,28 @@ struct Reading {
 
 impl Journal {
     pub(super) fn new(backend: AnyBackend, layer: &str) -> Self {
-        let notes = Notes { backend, topic: "shadow writes 1", layer: layer.into() };
-        Self { notes, routes: Mutex::default(), indexing: <_>::default(), reading: <_>::default() }
+        let notes = Notes::new(backend, "shadow writes 1", layer);
+        Self {
+            notes,
+            pending: Arc::default(),
+            routes: Mutex::default(),
+            indexing: <_>::default(),
+            reading: <_>::default(),
+        }
     }
 
-    /// Notes that a write has just succeeded.
-    pub(super) async fn add(&self, route: &str) -> Option<()> {
+    /// Tells all replicas, in the background, that a write to this route has just succeeded.
+    pub(super) fn note_write(self: &Arc<Self>, route: String) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let Some(reservation) = self.pending.take(MAX_PENDING) else { return };
+        let journal = Arc::clone(self);
+        runtime.spawn(async move {
+            let _reservation = reservation;
+            journal.add(&route).await
+        });
+    }
+
+    async fn add(&self, route: &str) -> Option<()> {
         let route = self.bounded(route);
         self.notes.put_bytes(route, Bytes::new(), KEPT).await.ok()?;
 
