@@ -1,4 +1,4 @@
-//! A shop with logins, a view counter and a background job. `docs/production.md` explains its settings.
+//! A shop with logins, a view counter and a background job. README.md in this directory explains its settings.
 
 use std::{collections::BTreeMap, env, error::Error, time::Duration};
 

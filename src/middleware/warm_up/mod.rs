@@ -41,8 +41,15 @@ use crate::semantics::headers::header_name;
 /// and [`max_concurrent`](Self::max_concurrent) acts as a limit across all replicas. Responses that are already cached are
 /// skipped, even if they are stale.
 ///
-/// Use it only before the service accepts traffic. A client that requests one of the URIs in the meantime waits until the
-/// response is cached, regardless of [`Limits::wait_timeout`](super::Limits::wait_timeout).
+/// Bind the listener afterwards, so that the readiness probe fails during the warm-up. A client that requests one of the URIs in
+/// the meantime waits until the response is cached, regardless of [`Limits::wait_timeout`](super::Limits::wait_timeout).
+///
+/// Warm up only pages that will still be cached when the deploy ends, and set
+/// [`ttl_jitter`](super::SingleflightLayer::ttl_jitter) so that they do not all expire at the same time. To check that clients
+/// receive them, enable [`cache_status`](super::SingleflightLayer::cache_status): the first real response should report a `hit`.
+///
+/// Outer middleware that needs a login or `ConnectInfo`, as a rate limit per client does, refuses the warm-up. Warm up the router
+/// before you add a rate limit, or pass complete requests to [`run_requests`](Self::run_requests).
 ///
 /// If Redis does not answer for 5 s, the remaining URIs are skipped, because their responses could not be stored.
 #[derive(Clone)]
@@ -78,8 +85,9 @@ impl<S: Clone> WarmUp<S> {
     /// Adds a header to all requests.
     ///
     /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So give
-    /// the layer [`trust_vary`](super::RequestKey::trust_vary). Then add the headers that your proxy uses to forward the scheme or
-    /// host, and those that responses vary on, such as `Accept-Language`.
+    /// the layer [`trust_vary`](super::RequestKey::trust_vary), provided that your responses list in `Vary` the headers that they
+    /// depend on. Then add the headers that your proxy uses to forward the scheme or host, and those that responses vary on, such
+    /// as `Accept-Language`.
     ///
     /// # Panics
     ///
@@ -103,6 +111,8 @@ impl<S: Clone> WarmUp<S> {
     }
 
     /// Sets a time limit for the whole warm-up. Any remaining URIs are reported as not cached. Default: 60 s.
+    ///
+    /// Keep it below the time limit of your startup probe.
     pub fn time_limit(self, time_limit: Duration) -> Self {
         Self { time_limit, ..self }
     }
