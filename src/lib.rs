@@ -27,7 +27,7 @@
 //!
 //! # Which type to use
 //!
-//! A cache hit skips the handler, including any authorization in it, so read [which tool fits](docs::choosing) first.
+//! Read [which tool fits](docs::getting_started#which-tool-fits) first, above all if your handlers check permissions.
 //!
 //! | type | use |
 //! |---|---|
@@ -38,32 +38,18 @@
 //! | [`Mutex`] | A distributed lock, for critical sections that must not overlap. |
 //!
 //! All of them need a [`backend`]: [`Redis`](backend::Redis) for several replicas, or [`Memory`](backend::Memory) for a single
-//! process and for tests. [Shadow mode](docs::rollout) shows what a layer or group would share before you turn it on, and
-//! [`settings`] loads their [configuration](docs::configuration) from a file.
+//! process and for tests. [Shadow mode](middleware#shadow-mode) shows what a layer or group would share before you turn it on,
+//! and [`settings`] loads their configuration from a file.
 //!
-//! # Terms
+//! # Manual
 //!
-//! - A **flight** is one shared execution for a key. Its **leader** is the request that runs the work, and the **followers** are
-//!   the requests, on any replica, that wait for the result.
-//! - A leader holds a **lease** and keeps renewing it. If the leader's process dies, a follower takes over within a second.
-//! - A **hit** is a response served from the cache. A **stale** response is one that is past its TTL.
-//! - A request that **bypasses** the layer goes straight to the inner service and shares nothing.
-//! - A **record** is a result in the backend, which is also called the **store**. Its **fence** is a number that grows with each
-//!   flight of the key.
-//! - A **variant** is one of several results under one key, such as a response per language. Invalidating the key removes all.
-//! - A waiting request is **confirmed** once the backend has said, after its arrival, that no write has superseded its flight.
+//! The [manual](docs) has one page for each task. [How it works](docs::how_it_works) explains the terms of this reference, such as
+//! flight, leader and lease, and the [guarantees](docs::guarantees) state what a request can rely on. Each setting documents its
+//! own default and limits.
 //!
-//! # Guarantees
-//!
-//! The [guarantees guide](docs::guarantees) states what a request can rely on, and lists each exception with its bound. Two points matter
-//! before you cache anything:
-//!
-//! - Results are shared between equal keys. Requests with recognized credentials bypass the layer, and any other identity must be part of
-//!   the key.
-//! - If Redis is down, layers and groups fail open: work still runs, and is coalesced within each process. Work can therefore run more
-//!   than once. [Strict callers](Group::run_strict) and locks fail closed.
-//!
-//! The other [guides](docs) cover one task each.
+//! This reference also calls the backend the *store*, and a result in it a *record*. A record's *fence* is a number that grows with
+//! each flight of its key. A waiting request is *confirmed* once the backend has said, after its arrival, that no write has
+//! superseded its flight.
 //!
 //! # Features
 //!
@@ -78,7 +64,7 @@
 //! - `metrics-0_24`: the same for exporters that [use version 0.24](docs::observability#which-metrics-feature) of the facade,
 //!   such as axum-prometheus.
 //! - `admin`: a [live page](admin) that shows all replicas.
-//! - `contract`: a [test suite](backend::contract) for [custom backends](docs::custom_backends).
+//! - `contract`: a [test suite](backend::contract) for [custom backends](backend#custom-backends).
 //! - `full`: all features except `tls-native`.
 //!
 //! # Third-party types in the public API
