@@ -14,7 +14,7 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 /// job again.
 ///
 /// A value that fails to encode is returned to the callers waiting in this process, but is not cached. Both kinds of failure are
-/// [counted and logged](crate::docs::group#values-and-codecs).
+/// [counted](crate::docs::observability#metrics) and logged, and the warning may quote part of the value.
 ///
 /// Each kind is logged at most once a minute per group. If encoding keeps failing for a busy key, its callers stop
 /// waiting for each other and run their own work.

@@ -16,7 +16,7 @@ use super::{
 /// [`Postcard`](super::Postcard) supports all of these.
 ///
 /// The codec cannot detect what a type's serde attributes discard: a `#[serde(skip)]` field comes back as its default, and an
-/// untagged enum as the first variant that matches. [The guide](crate::docs::group#values-and-codecs) compares the codecs.
+/// untagged enum as the first variant that matches. [The module](crate::codec) compares the codecs.
 ///
 /// To keep floats exact, the `json` feature enables `float_roundtrip` in `serde_json`. Cargo unifies features, so your
 /// whole program then parses JSON floats exactly, and more slowly.

@@ -20,7 +20,7 @@
 //! | [`run`](Group::run) | The same for work that owns its data, and continues when its caller leaves. |
 //! | [`run_sharing_errors`](Group::run_sharing_errors) | Like `run`, and the waiting callers also receive the error of that execution. |
 //! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
-//! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks). |
+//! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks#a-nightly-job). |
 //! | [`run_with_source`](Group::run_with_source) | Also returns the [`Source`] of the value. |
 //! | [`write`](Group::write), [`write_many`](Group::write_many), [`write_tags`](Group::write_tags) | Runs a database write and invalidates its keys or tags, even if the caller is cancelled. |
 //! | [`get`](Group::get), [`put`](Group::put), [`invalidate`](Group::invalidate) | Read, replace and delete cached values on all replicas. |

@@ -140,7 +140,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Returns the value for `key` from the cache, from an execution that is already in flight, or by running `work`.
     ///
     /// The work may run in the caller's task or in another one, so it must not rely on the caller's task-local values. For work
-    /// that borrows, such as the handler's connection, use [`run_borrowed`](Self::run_borrowed).
+    /// that borrows, such as the pool, use [`run_borrowed`](Self::run_borrowed).
     ///
     /// The work runs without coordination if the backend does not answer, if [too many](Self::max_waiters) callers are waiting,
     /// or if the call is recursive: the work for the same key is waiting for it, directly or through other keys. A cycle that
@@ -161,7 +161,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// Cancel safe. Work that has started continues for the waiting callers. If there are none, it continues for up to 60 s so
     /// that its result can be cached, subject to [`max_detached`](Self::max_detached). Work that runs without coordination is
-    /// cancelled with its caller, unless it holds a permit of [`max_executions`](Self::max_executions).
+    /// cancelled with its caller, unless it holds a permit of [`max_executions`](Self::max_executions). No work outlives its
+    /// process, so do not rely on this call to finish a side effect.
     #[doc(alias = "Do")]
     pub async fn run<F, Fut, E>(&self, key: impl KeyOf<K>, work: F) -> Result<T, E>
     where

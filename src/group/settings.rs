@@ -77,6 +77,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// This applies to [`run`](Self::run), for values without a [stale window](Self::stale_while_revalidate).
     ///
     /// `run_borrowed`, `run_strict`, `run_many` and values from `put` do not trigger an early refresh.
+    ///
+    /// Each value keeps the TTL that it was stored with. After a deploy that lowers the TTL,
+    /// [empty the group](crate::docs::group#lists-and-tags) if you cannot wait that long.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.ttl = ttl)
@@ -121,8 +124,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Lets a retry escape work that hangs. Default: `false`, so callers wait for such work until [`max_work`](Self::max_work).
     ///
     /// Once a caller has left and the work is 750 ms old, the next call on any replica starts one extra execution, and the first
-    /// result serves everyone waiting. So does a call from the hedge of a layer or of another group. Enable this only if the work has
-    /// no side effects. It never applies to [`run_strict`](Self::run_strict). See [Work that hangs](crate::docs::group#work-that-hangs).
+    /// result serves everyone waiting. So does a call from the hedge of a layer or of another group, which would otherwise join the
+    /// hung work. Enable this only if the work has no side effects. It never applies to [`run_strict`](Self::run_strict). See
+    /// [Work that hangs](crate::docs::group#work-that-hangs).
     #[must_use]
     pub fn hedge(self, hedge: bool) -> Self {
         self.set(|config| config.options.hedges = hedge)
@@ -143,7 +147,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// [stale window](Self::stale_while_revalidate), callers receive the outdated value while one of them refreshes it.
     /// **This gives up read-your-writes.**
     ///
-    /// [`purge_all`](Self::purge_all) still deletes, and so does a custom backend.
+    /// By default, these calls delete values. [`purge_all`](Self::purge_all) always does, and so does a custom backend.
     ///
     /// ```
     /// # async fn example(prices: tower_singleflight::Group<u64>) -> Result<(), tower_singleflight::backend::BackendError> {
@@ -246,8 +250,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// A new version runs each job of [`run_strict`](Self::run_strict) again.
     ///
-    /// A purge by tag reaches all versions. To drop all values of one group, change its version or add a generation
-    /// number to its keys.
+    /// A purge by tag reaches all versions.
     #[must_use]
     pub fn version(self, version: u32) -> Self {
         self.set(|config| config.version = version)
@@ -298,7 +301,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
 
     /// Sets a fixed limit on the executions that keep running in this process with no caller waiting for them.
     ///
-    /// Without this setting, the limit adapts to the load: up to 256 abandoned executions continue, but when other work starts,
+    /// By default, the limit adapts to the load: up to 256 abandoned executions continue, but when other work starts,
     /// all but four are cancelled. With a fixed limit they continue beside new work, which can prolong an overload.
     ///
     /// The limit applies separately to work whose callers have all been dropped and to background refreshes. Work above the limit
@@ -314,7 +317,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         self.set(|config| config.options.set_max_detached(flights))
     }
 
-    /// Sets the [mode](crate::docs::rollout) in which the group starts. Default: [`Mode::On`].
+    /// Sets the mode in which the group starts. Default: [`Mode::On`].
     ///
     /// In the other modes, each caller runs its own work, [`get`](Self::get) finds nothing, and [`put`](Self::put) only invalidates.
     /// [`run_strict`](Self::run_strict) is always coordinated, because a job must not run twice.

@@ -79,8 +79,12 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// ```
     ///
     /// Write the closure directly in the call, so that Rust infers `FnOnce`. The call can wait for Redis and for other callers, so
-    /// [hold no connection](crate::docs::group#connections-and-transactions) meanwhile. The result is shared, so do not call this inside a
-    /// transaction, and never compute a write from the result.
+    /// [hold no connection](crate::docs::group#connections-and-transactions) meanwhile.
+    ///
+    /// Lend a connection instead of the pool only if the query needs that very session: with five connections and a Redis that answers
+    /// after 100 ms, a replica then serves at most 50 hits a second. All callers of a group, or of a shared
+    /// [`max_executions`](Self::max_executions), must use the same form. If the callers that lend a connection hold the whole pool while
+    /// they wait for work that still needs one, all of them time out.
     ///
     /// A value is never refreshed before its TTL ends. Within [`stale_while_revalidate`](Self::stale_while_revalidate), one caller waits
     /// for its own work and receives the new value, and the others receive the stale one. If that work fails, or has no

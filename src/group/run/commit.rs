@@ -120,7 +120,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// **When it starts**, it already sends the invalidation, without waiting for the reply. That covers a process that dies after a commit
     /// of up to 5 s. With [`stale_if_error`](Self::stale_if_error), the value only expires at this point, so it outlasts a failed write.
-    /// If the process later exits without [`drain`](crate::docs::deployment#graceful-shutdown), other replicas purge the whole cache once.
+    /// If the process later exits without [`drain`](crate::docs::layers#graceful-shutdown), other replicas purge the whole cache once.
     ///
     /// **After `Ok`**, the value is deleted before this returns. New values are then cached only briefly for 5 s, or for
     /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
@@ -130,6 +130,12 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// All this applies in every [mode](Self::mode), and to [other versions](Self::also_invalidate_versions). Do not use the key of a
     /// [job](Self::run_strict), because each invalidation lets it run again. A custom backend always deletes the value, and caches new ones for their whole TTL.
+    ///
+    /// # Cost
+    ///
+    /// On a key that is read constantly, a successful write costs about 7 queries, and one more each time that its commit takes twice as
+    /// long beyond 200 ms. A failed write costs about 25 queries and ten Redis commands. A key that keeps failing costs up to two commands
+    /// per second on each replica.
     ///
     /// # Errors
     ///

@@ -43,6 +43,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// [`ttl`](Self::ttl) and [`ttl_by`](Self::ttl_by) set how long the value is cached. With a TTL of zero, this only deletes
     /// the cached value.
     ///
+    /// Use this only if one process at a time writes a given key. Otherwise two calls can arrive out of order, and the older value
+    /// stays until its TTL ends.
+    ///
     /// # Errors
     ///
     /// If the value cannot be encoded, or if the backend does not answer. The key is then [invalidated](Self::invalidate)
