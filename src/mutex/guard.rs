@@ -102,6 +102,7 @@ impl MutexGuard {
     /// Returns whether the lock is still guaranteed to be held, as far as this process knows. It sends no request.
     ///
     /// The lease ends as soon as the monotonic clock or the wall clock says so, because the former stops while a machine is suspended.
+    /// A wall clock that jumps ahead therefore ends the lease early.
     #[doc(alias = "owned")]
     pub fn is_valid(&self) -> bool {
         self.held.is_valid()

@@ -50,7 +50,8 @@ impl Mutex {
     /// Creates a lock with this name. `nodes` is a single backend handle, or an array or `Vec` of handles to independent servers.
     ///
     /// Use an odd number of nodes, because adding one to an odd number tolerates no additional failures. Two handles connected to
-    /// the same server count as two nodes, which breaks the guarantee.
+    /// the same server count as two nodes, which breaks the guarantee. A primary with its replicas counts as one node, and so does a
+    /// whole cluster. Create the handles with `connect_lazy`, so that your process can start while a node is down.
     ///
     /// # Panics
     ///
@@ -273,10 +274,15 @@ impl Mutex {
 
     /// Sets how long the lock is held without an extension. Default: 10 s.
     ///
-    /// This is also how long other callers wait for a holder that has died. A request to a node times out after a tenth of the
-    /// TTL.
+    /// This is also how long other callers wait for a holder that has died. The next waiter then receives the lock within 50 ms after
+    /// the lease ends, as it does if the message about a release is lost. If a long lease is shortened or deleted, waiters in other
+    /// processes notice that within 10 s.
     ///
-    /// Use at least one second, so that a slow reply does not count as a failed node.
+    /// A longer TTL survives longer Redis outages and process pauses. To keep locks through a Redis failover, set 1.5 times the
+    /// duration of that failover, because a third of the TTL may have passed since the last renewal.
+    ///
+    /// A request to a node times out after a tenth of the TTL, so a hanging node can delay each attempt by that long. Use at least one
+    /// second, so that a slow reply does not count as a failed node.
     ///
     /// # Panics
     ///
@@ -376,6 +382,8 @@ impl Mutex {
     }
 
     /// Sets the prefix of the lock's key on the nodes, which follows the application's prefix. Default: `lock:`.
+    ///
+    /// Another prefix needs no new ACL permission.
     ///
     /// # Panics
     ///

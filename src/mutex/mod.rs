@@ -21,7 +21,7 @@
 //!
 //! - At most one holder is [valid](MutexGuard::is_valid) at a time, provided that no node loses a lock it has granted, and that
 //!   clock rates differ by no more than the [drift factor](Mutex::drift_factor).
-//! - Callers acquire the lock in FIFO order, and releasing it wakes the next one.
+//! - Callers acquire the lock in FIFO order, and releasing it wakes the next one. Dead and cancelled waiters are skipped.
 //! - If the holder's process dies, the lock becomes free when its [TTL](Mutex::ttl) expires.
 //! - With three or more independent nodes, the lock survives the loss of a minority of them ([Redlock]).
 //!

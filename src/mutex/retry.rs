@@ -46,6 +46,7 @@ impl Retry {
     }
 
     /// Adds jitter, so that contenders retry at different times: each delay is shortened by a random fraction of at most `share`.
+    /// Default: 0, and 0.5 in [`Retry::default`].
     ///
     /// # Panics
     ///

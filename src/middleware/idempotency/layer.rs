@@ -18,7 +18,7 @@ use crate::{backend::Backend, engine::MIN_LEASE_TTL, middleware::Strings};
 ///
 /// It applies to all requests with that header, except those with a safe method such as `GET`. Unlike
 /// [`SingleflightLayer`](crate::SingleflightLayer), it fails closed: without Redis the client receives 503, and the handler does not run.
-/// Read the [guide](crate::docs::idempotency) before you rely on it.
+/// Read the [guide](crate::docs::locks#idempotency-keys) before you rely on it. The [module](crate::idempotency) lists all responses.
 ///
 /// ```
 /// use axum::{Router, routing::post};
@@ -39,12 +39,13 @@ use crate::{backend::Backend, engine::MIN_LEASE_TTL, middleware::Strings};
 /// `"abc"` and `abc` are the same key. A retry may differ from the first request in its headers, and in the outer
 /// boundary of a multipart body. Responses are buffered with their trailers, so the layer does not suit event streams.
 ///
-/// The handler runs in its own task, with the request's `tracing` span. It has task-local values only through the
-/// [`scope`](crate::SingleflightLayer::scope) of a `SingleflightLayer` outside. A timeout outside the layer does not cancel it.
+/// The handler runs in its own task, with the request's `tracing` span. It has task-local values only if you set them inside this
+/// layer, or in the [`scope`](crate::SingleflightLayer::scope) of a `SingleflightLayer` outside. A timeout outside the layer does not
+/// cancel it. [`drain`](crate::docs::layers#graceful-shutdown) this layer's backend before the process exits, or the exit cuts off a
+/// handler whose client has left.
 ///
-/// The layer's own 409 and 503 have `Retry-After`. All its errors have a JSON member `error` with `type`, `code` and
-/// `message`, without which stripe-node takes them for successes. After rejecting an HTTP/1 request, the layer discards
-/// the rest of its body for up to 10 s, because the client would miss the error if the connection closed.
+/// After rejecting an HTTP/1 request, the layer discards the rest of its body for up to 10 s, because the client would miss the error
+/// if the connection closed.
 ///
 /// # Storage
 ///
@@ -55,6 +56,15 @@ use crate::{backend::Backend, engine::MIN_LEASE_TTL, middleware::Strings};
 /// If Redis fails while the handler runs, the client still receives the response, after up to
 /// [`lease_ttl`](Self::lease_ttl). The replica keeps trying to store the response for an hour. Until it succeeds,
 /// retries receive `outcome-unknown`. The log omits the scope of such a key, because the scope may be a credential.
+///
+/// # Metrics
+///
+/// In the [metric](crate::docs::observability#metrics) `singleflight_requests_total`, a key's first request counts as `led`, a replay as
+/// `hit`, a waiting duplicate as `followed`, and a write without a key as `bypassed`. The layer's own errors count as `refused`.
+///
+/// The series with `reason="outcome_unknown"` starts at zero, and the example's
+/// [alert rules](crate::docs::observability#dashboard-and-alerts) fire when it rises. It counts refused retries, so only the log shows an
+/// unknown outcome whose client never retries.
 #[derive(Clone)]
 #[must_use]
 pub struct IdempotencyLayer(Config);
@@ -96,6 +106,9 @@ impl IdempotencyLayer {
 
     /// Sets how long a key is remembered after its request has ended. A later retry runs the handler again. Default: 24 hours.
     ///
+    /// It should outlast your clients' retries. Responses are stored uncompressed and are never evicted, so size Redis for all responses
+    /// of this period.
+    ///
     /// # Panics
     ///
     /// Panics if `retention` is zero.
@@ -107,7 +120,7 @@ impl IdempotencyLayer {
 
     /// Sets how long a duplicate waits for the first request before it receives 409. With zero, it does not wait. Default: 10 s.
     ///
-    /// A waiting duplicate is woken by a message, and also polls once a second.
+    /// Keep it below your clients' request timeout. A waiting duplicate is woken by a message, and also polls once a second.
     pub fn wait_timeout(mut self, timeout: Duration) -> Self {
         self.0.wait_timeout = timeout;
         self
@@ -116,8 +129,8 @@ impl IdempotencyLayer {
     /// Sets how long a replica may be silent before the outcome of its running requests counts as unknown. Handlers may run for longer,
     /// because the lease is renewed. Default: 5 s.
     ///
-    /// Renewal costs one round trip every third of `ttl`. If a silent replica was only paused, later retries receive
-    /// its response after all.
+    /// Keep it above your longest process pause. Renewal costs one round trip every third of `ttl`. If a silent replica was only paused,
+    /// later retries receive its response after all.
     ///
     /// # Panics
     ///
@@ -149,7 +162,7 @@ impl IdempotencyLayer {
     /// Names the responses after which the handler has certainly had **no effect**, such as a failed validation. They are not stored, and
     /// the key can be used again, also for a corrected request. Default: 401 and 429, which the closure replaces.
     ///
-    /// Any other 5xx or 408 may have had an effect, so its outcome is [unknown](crate::docs::idempotency#unknown-outcomes). All other
+    /// Any other 5xx or 408 may have had an effect, so its outcome is [unknown](crate::idempotency#unknown-outcomes). All other
     /// responses are stored.
     pub fn exempt(mut self, is_exempt: impl Fn(&response::Parts) -> bool + Send + Sync + 'static) -> Self {
         self.0.is_exempt = Arc::new(is_exempt);
@@ -157,8 +170,9 @@ impl IdempotencyLayer {
     }
 
     /// Declares types of extensions that hold **no transaction**, such as a session or a pool. Repeated calls add further types.
+    /// Default: none.
     ///
-    /// Any other unknown type may belong to [outer middleware that commits later](crate::docs::idempotency#middleware-outside), so a
+    /// Any other unknown type may belong to [outer middleware that commits later](crate::idempotency#middleware-outside), so a
     /// success is stored only when the server takes its body. Write each name as the log prints it, or use
     /// [`type_name`](std::any::type_name). The declarations of a `SingleflightLayer` mean something else, and do not count here.
     ///

@@ -13,7 +13,7 @@ use crate::middleware::body::{reply_body::ReplyBody, response_body::ResponseBody
 
 /// The IETF draft asks for a link to documentation in each error.
 static DOCUMENTATION: HeaderValue = HeaderValue::from_static(
-    "<https://docs.rs/tower-singleflight/latest/tower_singleflight/docs/idempotency/index.html>; rel=\"describedby\"; type=\"text/html\"",
+    "<https://docs.rs/tower-singleflight/latest/tower_singleflight/middleware/idempotency/index.html>; rel=\"describedby\"; type=\"text/html\"",
 );
 
 /// A reason for which a request receives neither a new nor a stored response. Its texts need no escaping in JSON.

@@ -53,7 +53,7 @@ impl Harmless {
             monitor.warn_once(&format!(
                 "the extension `{name}` may hold a transaction that outer middleware commits, so a success whose client leaves has an \
                  unknown outcome: if it holds one, move its middleware inside this layer; otherwise declare it on this layer with \
-                 `ignore_extensions([{name:?}])`; see the guide docs/idempotency.md#middleware-outside"
+                 `ignore_extensions([{name:?}])`; see \"Middleware outside\" in the documentation of the `idempotency` module"
             ));
         }
         !are_readable || !names.is_empty()
