@@ -58,16 +58,16 @@ use crate::{
 ///
 /// If only some methods return personal data, ignore the credential, and let `partition_by` return a constant for the public methods and
 /// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients#grpc-servers).
-/// Wherever you ignore a credential, the handler must check no permission; otherwise,
-/// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+/// If the handlers of those methods check permissions, see
+/// [When handlers authorize](crate::docs::getting_started#when-handlers-authorize).
 ///
 /// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
-/// would cancel everyone's work. To bound the shared work, add a timeout inside the layer.
+/// would cancel everyone's work. The shared work therefore needs [its own timeout](crate::docs::layers#timeouts).
 ///
 /// For gRPC-Web, put tonic-web outside this layer, or browser calls bypass it:
 /// `Server::builder().accept_http1(true).layer(GrpcWebLayer::new()).layer(singleflight)`.
 ///
-/// Among [several layers on one path](crate::docs::caching#several-layers-on-one-path), this layer decides only for the
+/// Among [several layers on one path](crate::docs::layers#several-layers-on-one-path), this layer decides only for the
 /// methods that it names.
 ///
 /// # Mistakes in rules
@@ -117,12 +117,14 @@ impl GrpcSingleflightLayer {
     }
 
     /// Adds methods to coalesce, such as `/hello.Greeter/SayHello`. A trailing `*` matches all methods with that prefix.
+    /// Default: none.
     ///
     /// The methods must be unary and read-only. For server streaming, see [`share_streams`](Self::share_streams). The layer logs
     /// a warning if a path matches no call, but resembles a method that is called.
     ///
     /// On a clone, the first call replaces the methods and streams of the original, so that the clone's other settings, such as
-    /// [`identity`](Self::identity), apply only to its own. Further calls and [settings files](Self::settings) add.
+    /// [`identity`](Self::identity), apply only to its own. Until that call, they apply to the methods of the original. Further calls
+    /// and [settings files](Self::settings) add.
     ///
     /// # Panics
     ///
@@ -140,10 +142,11 @@ impl GrpcSingleflightLayer {
     }
 
     /// Adds server-streaming methods to coalesce, in the same form as [`methods`](Self::methods). They must be read-only.
+    /// Default: none.
     ///
     /// Identical calls share one stream, including its final status, whatever that is. A call that joins within
     /// [`Limits::join_window`] receives the stream from the beginning. Streams are not cached. See [large and streamed
-    /// responses](crate::docs::streams).
+    /// responses](crate::middleware#large-and-streamed-responses).
     ///
     /// # Panics
     ///
@@ -158,14 +161,18 @@ impl GrpcSingleflightLayer {
     /// with this name, on all replicas, unless it has a [rule](Self::rule) or returns [`PurgeTags`](crate::PurgeTags).
     ///
     /// If no clone of a server's layer has this setting or a rule, each method that none of them shares is a write, except health checks
-    /// and reflection. That default needs `Redis` or `Memory`.
+    /// and reflection. That default needs `Redis` or `Memory`, and does not apply with [`outgoing`](Self::outgoing).
     ///
     /// The client receives the call's status only after the purge, unless the call is [refused](crate::docs::invalidation#which-writes-count).
     /// If the client leaves or its deadline passes, the call ends as it does without the layer, and its
-    /// [outcome is unknown](crate::docs::invalidation#writes-of-unknown-outcome).
+    /// [outcome is unknown](crate::docs::invalidation#writes-of-unknown-outcome). A streaming write invalidates only with its final status,
+    /// so purge through the [handle](Self::handle) after each earlier commit.
     ///
     /// **Name each write.** A method that this layer or a clone shares is never such a write, but a pattern also matches the reads that
-    /// they do not list, and each of those calls would empty the cache. All replicas need this setting.
+    /// they do not list, and each of those calls would empty the cache.
+    ///
+    /// All replicas need this setting, or they miss writes and keep outdated replies. Call [`Handle::purge_all`] once the deploy that adds
+    /// it has ended.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -192,6 +199,7 @@ impl GrpcSingleflightLayer {
     ///
     /// The call's [`PurgeTags`](crate::PurgeTags) apply in addition. The rule takes the place of [`writes`](Self::writes), even after an
     /// unknown outcome, so `reads` must be complete. With the first rule, other methods are no longer writes by default, so name them too.
+    /// Default: no rules.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};
@@ -218,6 +226,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Adds metadata to the key that is [not there by default](RequestKey), such as a credential. Calls with it then no longer bypass.
+    /// Default: none.
     ///
     /// # Panics
     ///
@@ -229,6 +238,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Customizes the key, which decides which calls count as identical. Repeated calls to this method accumulate.
+    /// Default: the host, method, message and metadata, apart from [metadata such as trace ids](RequestKey).
     ///
     /// The methods of [`RequestKey`] for the path and the query have no effect: the gRPC method and the message are always part of the
     /// key. With `trust_vary`, the key has only the encodings and the declared [`metadata`](Self::metadata).
@@ -254,6 +264,9 @@ impl GrpcSingleflightLayer {
     /// `method` may end with `*`, and must also be listed in [`methods`](Self::methods) or [`share_streams`](Self::share_streams). If
     /// several closures match a call, the last one applies.
     ///
+    /// Start the result with a version such as `v1`, and change that with the closure, so that old and new keys cannot collide during a
+    /// deploy.
+    ///
     /// # Panics
     ///
     /// If `method` is not in a form that [`methods`](Self::methods) accepts.
@@ -268,6 +281,7 @@ impl GrpcSingleflightLayer {
 
     /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#grpc-clients), like
     /// [`SingleflightLayer::outgoing`](crate::SingleflightLayer::outgoing). The key then has the scheme, host and port of a call's URI.
+    /// Default: the layer wraps a server.
     ///
     /// tonic's `Channel` adds its address only after the layer has seen the call. Calls that name no host are therefore shared only
     /// within one wrapped client and its clones. To share them across replicas, add the address with [`RequestKey::part`].
@@ -300,7 +314,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Makes [writes](Self::writes) and [rules](Self::rule) end the TTL of replies instead of removing them, like
-    /// [`Invalidation::expiring`](crate::Invalidation::expiring). **This gives up read-your-writes.**
+    /// [`Invalidation::expiring`](crate::Invalidation::expiring). **This gives up read-your-writes.** Default: off.
     #[doc(alias = "soft purge")]
     pub fn expiring(self) -> Self {
         self.set_expiring(true)
@@ -367,7 +381,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.tags.set(tags))
     }
 
-    /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
+    /// Sets the [mode](crate::middleware#shadow-mode) in which the layer starts. Default: [`Mode::On`].
     ///
     /// The layer and any clones made from it afterwards get their own mode switch, so routes can be rolled out one at a time. To
     /// [change the mode](Handle::set_mode) at runtime, call [`handle`](Self::handle) after this method.
@@ -399,7 +413,7 @@ impl GrpcSingleflightLayer {
         Handle::new(&self.context)
     }
 
-    /// Sets which calls identify a user, and which users share responses: see [`Identity`].
+    /// Sets which calls identify a user, and which users share responses. Default: [`Identity::new`].
     ///
     /// This replaces the whole identity, including its [`partition_by`](Identity::partition_by). Dropping a partition logs a warning,
     /// unless `identity` starts from [`Identity::unpartitioned`].
@@ -410,7 +424,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Declares types of extensions that are equal for all clients, like
-    /// [`SingleflightLayer::ignore_extensions`](crate::middleware::SingleflightLayer::ignore_extensions).
+    /// [`SingleflightLayer::ignore_extensions`](crate::middleware::SingleflightLayer::ignore_extensions). Default: none.
     ///
     /// # Panics
     ///
@@ -419,13 +433,13 @@ impl GrpcSingleflightLayer {
         self.set(|config| names.into_iter().for_each(|name| config.cache.extensions.declare(name.as_ref())))
     }
 
-    /// Sets timeouts and memory limits: see [`Limits`].
+    /// Sets timeouts and memory limits. Default: [`Limits::default`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.set_limits(limits))
     }
 
     /// Limits how many cache misses run concurrently across all replicas, like
-    /// [`SingleflightLayer::max_executions`](crate::middleware::SingleflightLayer::max_executions).
+    /// [`SingleflightLayer::max_executions`](crate::middleware::SingleflightLayer::max_executions). Default: no limit.
     ///
     /// # Panics
     ///
@@ -442,7 +456,7 @@ impl GrpcSingleflightLayer {
     }
 
     /// Propagates task-local values into calls that outlive their request, like
-    /// [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope).
+    /// [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope). Default: none.
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
