@@ -19,8 +19,7 @@ pub(crate) const BUDGET: Duration = Duration::from_millis(250);
 /// A backend's reply to a [`Begin`].
 pub type Begun = lease::Begun<Found, Watch>;
 
-/// A store that several replicas share. The guide to [custom backends](crate::docs::custom_backends) explains how to implement
-/// it.
+/// A store that several replicas share. [Custom backends](crate::backend#custom-backends) explains how to implement it.
 ///
 /// An implementation is a handle that is cheap to clone. All clones share one [`ProcessState`] and one connection for notices.
 /// Every operation must be atomic, and safe to retry with the same arguments.

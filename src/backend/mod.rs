@@ -1,6 +1,29 @@
 //! Backends that coordinate replicas and store results: the [`Backend`] trait, [`Memory`] for a single process, and [`Redis`] for
-//! several. [`MemoryOrRedis`] chooses between the two at runtime. To write your own, see [custom
-//! backends](crate::docs::custom_backends).
+//! several. [`MemoryOrRedis`] chooses between the two at runtime.
+//!
+//! # Custom backends
+//!
+//! Implement [`Backend`] to coordinate replicas through a database that is not [compatible with
+//! Redis](crate::docs::redis#servers-and-services). With the `contract` feature, one line generates the conformance
+//! tests of the built-in backends for yours:
+//!
+//! ```rust,ignore
+//! // `Custom` is your backend, and `replicas` returns two handles on one empty database.
+//! tower_singleflight::backend_contract_tests!(async || (Custom::replicas(), ()));
+//! ```
+//!
+//! Start from `tests/compat/frozen/backend/store.rs` in the repository, a complete backend of about 250 lines.
+//! [`Backend`] lists the rules that an implementation must follow, and `docs/internals/protocol.md` specifies each
+//! operation. The conformance tests inject no faults, so also test a slow, unreachable or restarted database.
+//!
+//! ## What your database must provide
+//!
+//! - Atomic read-modify-write on a key and its variants, such as responses that differ by `Vary`.
+//! - Expiry of results and leases, measured on the database's clock. If the replica running the work dies, the others
+//!   wait until its lease expires, unless your database can detect the closed connection.
+//! - A way to notify other replicas, such as pub/sub. A lost notification only causes a delay.
+//!
+//! ## Operations
 //!
 //! For each key, a backend keeps at most one record (a stored result) and the state of the running flight. All operations are
 //! atomic and safe to retry. They map to the usual operations of a singleflight store as follows:
@@ -15,6 +38,26 @@
 //! | set the result and unlock | [`Backend::complete`] |
 //! | delete | [`Backend::invalidate`] |
 //! | delete by tag | [`Backend::purge`] |
+//!
+//! ## What a custom backend supports
+//!
+//! Layers and groups support coalescing across replicas, caching, stale responses, invalidation by key, and
+//! `run_strict`. Other features depend on hooks outside the stable API, so these limits apply:
+//!
+//! - `Mutex`, the near cache and the outage cache are unavailable, and `IdempotencyLayer::new` panics.
+//! - Purges fail with [`ErrorKind::Config`] and are not retried. You therefore cannot use tags, `purge_all`,
+//!   invalidation rules, `Invalidation::everything` or `Invalidation::collections`, and a write invalidates only its
+//!   own URI.
+//! - A [soft purge](crate::docs::invalidation#soft-purge) of a key deletes the cached result instead of making it
+//!   stale. So does a [write of unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome), so that result
+//!   cannot replace an error.
+//! - `settle` has no effect. If a handler responds first (as with `202 Accepted`) and commits later, an outdated result
+//!   can stay cached for its whole TTL.
+//! - [Large and streamed responses](crate::middleware#large-and-streamed-responses) are shared only within a replica.
+//! - `max_executions` applies to each replica separately, and the live page shows only one replica.
+//! - Work that blocks the runtime for longer than its lease can run again on another replica.
+//! - If a key is invalidated while its work is running, the result does not reach other replicas, so the work runs
+//!   again for their waiting callers.
 //!
 //! [`Begun::Hit`]: Begun
 //! [`Begun::Lead`]: Begun

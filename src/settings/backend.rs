@@ -18,7 +18,7 @@ section! {
     ///
     /// | fields | |
     /// |---|---|
-    /// | `address` | required: `memory://`, or the [address of Redis](crate::docs::redis) |
+    /// | `address` | required: `memory://`, or the [address of Redis](crate::backend::Redis::connect) |
     /// | `application` | required: the application's namespace on that Redis |
     /// | `connect_timeout`, `budget`, `command_timeout`, `transfer_timeout`, `state_retention`, `breaker_pause`, `inline_limit`, `accept_eviction`, `near_cache`, `near_cache_lag`, and `outage_cache` with `ttl` and `bytes` | as in [`RedisBuilder`]; `memory://` ignores them, so that only the address differs between environments |
     #[derive(Clone)]

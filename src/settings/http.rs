@@ -25,7 +25,7 @@ section! {
     /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
     /// | [`key`](RequestKey) | the lists `headers`, `ignore_headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host`, `sort_query` and `trust_vary` |
     /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
-    /// | [`invalidation`](crate::Invalidation) | the booleans `everything` and `expiring`; the list [`rules`](crate::Rule), which a single string separates with `;` |
+    /// | [`invalidation`](crate::Invalidation) | the booleans `everything` (`false` stands for `own_uri`) and `expiring`; the list [`rules`](crate::Rule), each written `[METHOD ]WRITE=TARGET,TARGET`, which a single string separates with `;` |
     /// | [`limits`](crate::Limits) | one for each method; `overload` is `"bypass"`, `"refuse"` (retry after 1 s) or `{ refuse = { retry_after = "1s" } }` |
     /// | [`http_caching`](HttpCaching) | one for each method; `true` or `{}` turns it on with its defaults, and `false` turns it off. A bare `http_caching:` in YAML is `null`, which changes nothing |
     #[derive(Clone, Debug, Default)]

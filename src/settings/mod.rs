@@ -1,25 +1,57 @@
 //! Configuration from a file or environment variables, in any self-describing format that [serde](https://serde.rs) supports.
 //!
-//! The [configuration reference](crate::docs::configuration) lists every setting.
+//! This recipe needs serde's feature `derive`:
 //!
-//! ```
-//! # #[cfg(feature = "json")]
-//! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use tower_singleflight::{SingleflightLayer, settings::{BackendSettings, LayerSettings}};
+//! ```rust
+//! use tower_singleflight::{
+//!     SingleflightLayer,
+//!     backend::{BackendError, MemoryOrRedis},
+//!     settings::{BackendSettings, LayerSettings},
+//! };
 //!
-//! #[derive(serde::Deserialize)]
-//! struct Config {
+//! /// Read the file below into this type, as with `toml::from_str`.
+//! #[derive(Debug, serde::Deserialize)]
+//! pub struct Config {
 //!     backend: BackendSettings,
 //!     catalog: LayerSettings,
 //! }
 //!
-//! let config: Config = serde_json::from_str(r#"{
-//!     "backend": { "address": "memory://", "application": "shop" },
-//!     "catalog": { "mode": "shadow", "ttl": "1m 30s", "key": { "ignore_query": ["utm_*"] } }
-//! }"#)?;
-//! let layer = SingleflightLayer::new(config.backend.connect_lazy()?, "catalog").settings(&config.catalog);
-//! # Ok(()) }
-//! # #[cfg(not(feature = "json"))] fn main() {}
+//! /// Also returns the backend, which has `begin_shutdown` and `drain` as `Redis` does.
+//! pub fn configured(config: &Config) -> Result<(SingleflightLayer, MemoryOrRedis), BackendError> {
+//!     let backend = config.backend.connect_lazy()?;
+//!     Ok((SingleflightLayer::new(backend.clone(), "catalog").settings(&config.catalog), backend))
+//! }
+//! ```
+//!
+//! ```toml
+//! [backend]
+//! address = "memory://" # or "redis://redis.internal/"
+//! application = "shop"
+//! budget = "100ms"
+//! outage_cache = { ttl = "1m", bytes = "64MB" }
+//!
+//! [catalog]
+//! mode = "shadow"
+//! ttl = "1m 30s"
+//! max_executions = { name = "postgres", executions = 20 }
+//! key = { ignore_query = ["utm_*"], ignore_forwarded = ["x-forwarded-server"] }
+//! identity = { ignore_cookies = ["_ga", "_ga_*"], ignore_headers = ["l5d-client-id"] }
+//! limits = { wait_timeout = "2s" }
+//! ```
+//!
+//! The `config`, `figment` and `envy` crates read environment variables, although `envy` cannot set nested fields.
+//!
+//! # Fields
+//!
+//! Each type lists the fields of its section, and each builder method states its default.
+//!
+//! | type | configures |
+//! |---|---|
+//! | [`BackendSettings`] | the address of Redis, its timeouts, the near cache and the outage cache |
+//! | [`LayerSettings`] | a [`SingleflightLayer`](crate::SingleflightLayer), with its key, identity, invalidation, limits and HTTP caching |
+//! | [`GrpcSettings`] | a [`GrpcSingleflightLayer`](crate::GrpcSingleflightLayer) |
+//! | [`GroupSettings`] | a [`Group`](crate::Group) |
+//! | [`IdempotencySettings`] | an [`IdempotencyLayer`](crate::IdempotencyLayer) |
 //! ```
 //!
 //! - Each field has the same name and meaning as the builder method that it calls. A missing field leaves its setting unchanged,

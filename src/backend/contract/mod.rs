@@ -1,5 +1,5 @@
 //! The conformance tests that every [`Backend`](super::Backend) must pass, for authors of [custom
-//! backends](crate::docs::custom_backends).
+//! backends](crate::backend#custom-backends).
 //!
 //! [`backend_contract_tests!`](crate::backend_contract_tests) generates one `#[tokio::test]` for each function in this module. It
 //! takes an async closure that returns two replicas on the same empty store, plus a guard value that is kept alive as long as
