@@ -47,15 +47,27 @@ impl Redis {
     /// | Redis | address |
     /// |---|---|
     /// | one server | `redis://user:password@host:6379/0` |
-    /// | Sentinel | `redis-sentinel://user:password@host:26379,host2:26379/primary-name` |
+    /// | Sentinel | `redis-sentinel://user:password@host:26379,host2:26379/primary-name/0` |
     /// | Cluster | `redis-cluster://user:password@host:6379,host2:6379` |
-    ///
-    /// For TLS, write `rediss` instead of `redis`, or append `?tls=true` to the address. This applies to Sentinels and servers
-    /// alike, and requires the `tls-rustls` or `tls-native` feature. [Redis in production](crate::docs::redis#addresses) lists
-    /// the forms for Unix sockets and Azure connection strings.
+    /// | Unix socket | `/run/redis.sock` or `unix:///run/redis.sock?db=0` |
+    /// | Azure connection string | `name.redis.cache.windows.net:6380,password=..,ssl=True` |
     ///
     /// `application` is your application's namespace on this Redis. Replicas with the same name share responses, so different
-    /// applications need different names.
+    /// applications need different names. Database numbers are isolated too, so staging can use `/1` beside production
+    /// on `/0`, but ACLs cannot restrict a user to one database.
+    ///
+    /// # TLS
+    ///
+    /// Write `rediss` instead of `redis`, or append `?tls=true` to the address. This applies to Sentinels and servers
+    /// alike, and requires one of these features:
+    ///
+    /// - `tls-rustls` uses rustls with `ring`.
+    /// - `tls-rustls-no-provider` is for applications that already use rustls with `aws-lc-rs`, as reqwest does. There,
+    ///   `tls-rustls` adds a second crypto provider, so rustls panics unless you install a default provider.
+    /// - `tls-native` uses the platform's TLS library, unless a rustls feature is also enabled.
+    ///
+    /// [`RedisBuilder`] has settings for a private CA, mutual TLS and expiring passwords. If your provider publishes no
+    /// CA, end the address with `#insecure`. Anyone who intercepts the connection can then impersonate the server.
     ///
     /// # Address syntax
     ///
@@ -205,7 +217,8 @@ impl RedisBuilder {
         self
     }
 
-    /// Sets how long Redis keeps the state of a key after its lease and its stored result have expired. Default: 60 s.
+    /// Sets how long Redis keeps the state of a key after its lease and its stored result have expired. Lower it to
+    /// save memory with many short-lived keys. Default: 60 s.
     ///
     /// # Panics
     ///
@@ -235,6 +248,10 @@ impl RedisBuilder {
     /// takes 20 ms longer**, also in a process without a near cache. On a cluster, or if Redis is over 10 ms away, there are no local
     /// hits until you set [`near_cache_lag`](Self::near_cache_lag).
     ///
+    /// Everything on the handle uses the near cache, except `run_strict`, and a replica sees its own writes
+    /// immediately. If Redis or any cluster primary is unreachable, local hits stop after the lag, or within 2 s
+    /// without a lag.
+    ///
     /// For example, `near_cache(64 << 20)` allows 64 MiB. Each copy counts with the uncompressed size of its result, its key
     /// and its tags, about 700 bytes for bookkeeping, and 1 KiB for its decoded value. A larger [`Group`](crate::Group) value, or
     /// a response with many headers, uses additional memory. An outage cache alone keeps no decoded values.
@@ -253,11 +270,12 @@ impl RedisBuilder {
     /// from Redis. It records its lag there. Each invalidation, `put` and purge, and each write through a layer, waits for the longest
     /// recorded lag, or for its own if that is longer. That wait is not part of the [`budget`](Self::budget).
     ///
-    /// Choose at least four round trips to Redis. If Redis is too far away, hits ask Redis, and the log says so.
+    /// Choose at least four round trips to Redis; 10 to 20 ms suit a Redis in the same region. If round trips take more
+    /// than half the lag, hits ask Redis while writes still wait, and the log says so.
     ///
-    /// **Zero gives up read-your-writes**: a hit can then miss another replica's write until its notification arrives, usually for
-    /// under a millisecond and at most for 2 s. It is the only lag with which a cluster has local hits. [Redis in
-    /// production](crate::docs::redis#near-cache) has the costs and all limits.
+    /// **Zero gives up read-your-writes**: a hit can then miss another replica's write until its notification arrives,
+    /// usually for under a millisecond and at most for 2 s. It is the only lag with which a cluster has local hits. Any
+    /// other lag turns them off there and logs that, and writes do not wait.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -270,6 +288,36 @@ impl RedisBuilder {
     ///     .connect_lazy("redis://127.0.0.1/")?;
     /// # Ok(()) }
     /// ```
+    ///
+    /// # What the lag costs
+    ///
+    /// - A write returns one lag after Redis has acknowledged it. That includes each write through a layer in any mode,
+    ///   even a login. Misses do not wait, and neither do invalidations that Redis has refused. If the acknowledgement
+    ///   is late, the write waits for the budget and then for the lag.
+    /// - Each call waits once, for all its keys and tags, so purge a tag or use `write_many` instead of a loop. Nested
+    ///   calls wait in turn, such as a `Group::write` in a handler and the layer around it, and a streamed response
+    ///   waits before its head and before its end. Leave room for that in your timeouts, and release database
+    ///   connections first. Nest `write` calls instead of making one after another, because a client can leave during a
+    ///   wait.
+    /// - A busy replica sends up to two small commands per lag as its proof. A replica with few hits therefore saves
+    ///   little, and at worst sends about 10 % more commands than without a near cache.
+    /// - Handlers and `Group` work whose result may be stored read other cached values from Redis, so that they cannot
+    ///   build that result from an outdated copy.
+    ///
+    /// # When a read can miss a write
+    ///
+    /// - Before the write has returned, a reader can see the new value and then the old one. If the writer is cancelled
+    ///   during its wait, the write can be missed until that wait would have ended.
+    /// - For half a second after Redis has lost the recorded lags, by a flush, a failover or an `allkeys-*` policy, a
+    ///   write can be missed if the writer's own lag is shorter than the reader's.
+    /// - A value that is read outside a handler or work, such as in outer middleware or a spawned task, can come from a
+    ///   copy. A cached result that is built from it can miss a concurrent write for its whole TTL, so read such values
+    ///   in the handler itself.
+    /// - A write can be missed for 2 s during a Sentinel failover, and while [Redis is
+    ///   down](crate::docs::how_it_works#when-redis-is-down).
+    /// - Some servers may reorder messages: Dragonfly, services that read from their replicas, and proxies that hide
+    ///   several shards, such as Redis Cloud. Read-your-writes is tested on one Redis or Valkey server, and behind
+    ///   Sentinel.
     ///
     /// # Panics
     ///
@@ -290,7 +338,11 @@ impl RedisBuilder {
     /// The replica keeps copies of what it reads from Redis and what it computes, and serves them only when Redis does not
     /// answer. A copy is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be
     /// current. Invalidations and purges on this replica apply immediately, but **those on other replicas go unnoticed for up to
-    /// `ttl`**. The copies are discarded when Redis is back. See [the guide](crate::docs::redis#outage-cache).
+    /// `ttl`**. [`verify`](crate::SingleflightLayer::verify) shortens that delay for popular responses.
+    ///
+    /// After reconnecting, the replica discards its copies, because it may have missed invalidations. On a cluster, it
+    /// keeps them until all primaries answer again. If Redis comes back empty or from a snapshot, the cache is
+    /// therefore cold.
     ///
     /// The [`near_cache`](Self::near_cache) uses the same copies, and the larger of the two sizes applies. A `ttl` or size of
     /// zero disables the outage cache.
@@ -329,13 +381,17 @@ impl RedisBuilder {
     ///
     /// Under an `allkeys-*` policy with a `maxmemory`, new ones fail closed, because a lock could get two holders, and a job or a
     /// payment could run twice. Accept that only if a second run merely wastes work. The cache never needs this setting.
+    ///
+    /// The error names the policy, for a request in the log. Renewals, releases and replays go on. A replica notices a
+    /// new policy within a second, but only if it may run `INFO`.
     pub fn accept_eviction(mut self, accepts: bool) -> Self {
         self.settings.accepts_eviction = accepts;
         self
     }
 
-    /// Sets a credentials provider, for passwords that expire or rotate. Its user name and password replace those in the address,
-    /// and are also used for Sentinels that require authentication and have no credentials of their own.
+    /// Sets a credentials provider, for passwords that expire or rotate. Its user name and password replace those in
+    /// the address, and are also used for Sentinels that require authentication and have no credentials of their own.
+    /// Default: the credentials in the address.
     ///
     /// The function is called for every connection attempt, which means several times a second while Redis is down. If your
     /// provider is rate limited, cache the token until it expires.
@@ -425,6 +481,7 @@ impl RedisBuilder {
     }
 
     /// Sets the PEM client certificate and private key for mutual TLS. They have no effect unless the address uses TLS.
+    /// Default: no client certificate.
     #[cfg(any(feature = "tls-rustls-no-provider", feature = "tls-native"))]
     #[cfg_attr(
         docsrs,

@@ -56,6 +56,8 @@ use crate::{
 /// A closed connection is replaced, and its pending commands are retried once. Reconnects back off if new connections
 /// close within 100 ms. If no byte arrives for half the budget, the handle opens another connection, and resends the
 /// commands there if it answers first. A connection to a server that hangs or has become read-only is replaced too.
+///
+/// Each connection sends a heartbeat every second, because Azure and many load balancers close idle connections.
 #[derive(Clone)]
 pub struct Redis(pub(super) Arc<Client>);
 
@@ -92,7 +94,7 @@ impl Redis {
     /// Keeps further requests from joining the bodies that this replica is streaming, because it may exit before they end.
     ///
     /// Call it as soon as a graceful shutdown begins. Clients that read such a body already keep it, and everything else works as
-    /// before. See [deployment](crate::docs::deployment).
+    /// before. See [graceful shutdown](crate::docs::layers#graceful-shutdown).
     pub fn begin_shutdown(&self) {
         self.0.process_state.begin_shutdown();
     }
@@ -105,7 +107,7 @@ impl Redis {
     /// Otherwise other replicas run the work again. If this process has written through a layer or
     /// [`Group::write`](crate::Group::write), they also purge the cache about 15 s later, because its invalidations may be lost.
     /// Choose a `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also
-    /// call it before a serverless instance freezes. See [deployment](crate::docs::deployment#graceful-shutdown).
+    /// call it before a serverless instance freezes. See [graceful shutdown](crate::docs::layers#graceful-shutdown).
     ///
     /// If invalidations remain when it gives up, it logs their number.
     ///
