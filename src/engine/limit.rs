@@ -7,7 +7,7 @@ use std::sync::Arc;
 ///
 /// Layers and groups whose limits have the same name share the same permits, typically because they share a database. A plain
 /// number converts to a limit named after its layer or group. [Protecting the database](crate::docs::database#everything-is-cold)
-/// describes the queue and its bounds.
+/// explains how to choose the number.
 ///
 /// If a clone sets another plain number, it gets separate permits and leaves the first limit as it is. The log then asks you to
 /// [name](Self::named) it, so that replicas keep sharing those permits when a deploy changes the number.
@@ -29,25 +29,39 @@ use std::sync::Arc;
 ///
 /// # How long a permit is held
 ///
-/// Work keeps its permit until its result is complete, even if its clients leave. An event stream or an unshareable
-/// response returns the permit with its head, and any other body when it exceeds `max_body` or `body_timeout`. The
-/// permits of a killed or frozen replica are free again after 750 ms.
+/// Each miss, hedge, background refresh or `verify` check keeps its permit until its result is complete, plus a round
+/// trip to Redis, even if its clients leave. An event stream or an unshareable response returns the permit with its
+/// head, and any other body when it exceeds `max_body` or `body_timeout`. The permits of a killed or frozen replica are
+/// free again after 750 ms.
 ///
 /// A replica with frequent misses keeps a few idle permits for the next ones, which spares Redis two reports for each. A burst on
 /// another replica has at least half of the limit immediately, and the rest after about 150 ms.
 ///
-/// Work releases its permit while it calls a layer or group with the same limit from its own task. The inner work and
+/// [Nested work](crate::docs::database#nested-work) with the same limit releases the outer permit. The inner work and
 /// the resumed outer work both jump the queue. The permit is not released while the work waits for another caller's
 /// execution under a different limit.
 ///
 /// # The queue
 ///
+/// - Misses normally run in arrival order. Once clients start timing out, the queue skips requests that are about to
+///   time out, and a queue that has grown for three seconds is served mostly newest first. Goodput can dip before that
+///   switch, and such a long burst can lose requests that FIFO would have served.
 /// - Time in the queue does not count towards `max_work`, and work leaves the queue when all its callers have gone.
 /// - A background refresh waits behind all misses. It ranks as a miss if its key is still requested after a second.
 /// - Once the queue has persisted for a second, `stale_if_error` serves the stale response after a wait of 200 ms.
 /// - Under overload, replicas with waiting misses hold equal parts of the limit.
 /// - Beyond 1024 queued keys per replica, a key gives up its lease until it has a permit, which spares Redis the
 ///   renewals. Without a TTL, such a key can run once on each replica.
+///
+/// # During faults
+///
+/// The [guarantees](crate::docs::guarantees#extra-executions) list when the fleet can exceed the limit. Running work is
+/// no longer counted once its replica has been frozen for 600 ms, or Redis has lost its data. A replica without Redis
+/// uses [its share](crate::docs::database#while-redis-is-down) in addition to the whole limit of any replicas that
+/// still reach Redis.
+///
+/// An idle replica needs up to 5 s to notice new load elsewhere, so an outage within that time can allow about twice
+/// the limit. A replica that has stopped keeps its share for 15 s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(alias = "semaphore")]
 #[doc(alias = "bulkhead")]
