@@ -103,8 +103,8 @@ groups:
         annotations:
           summary: "The layer {{ $labels.layer }} cannot tell a client whether its write has taken effect"
           description: >-
-            Each retry with that idempotency key fails until you resolve it. The log names the key, and docs/idempotency.md has
-            the steps.
+            Each retry with that idempotency key fails until you resolve it. The log names the key, and "Unknown outcomes"
+            in the documentation of the `idempotency` module has the steps.
 
       # Compares with the same time of the previous day. Layers with less than one request per second are left out.
       - alert: SingleflightSparedShareFell

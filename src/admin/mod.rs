@@ -40,12 +40,14 @@
 //! # fn main() {}
 //! ```
 //!
-//! The page covers all replicas that share the backend. It shows the executions in flight, the requests waiting for them, and the
-//! reasons why responses are not shared. It can also look up a path in the cache, and purge paths, tags or everything. The
-//! [observability guide](crate::docs::observability#the-live-page) describes it.
+//! The page covers all replicas that share the backend. It shows the work that they save, the executions in flight, the
+//! requests waiting for them, the reasons why responses are not shared, and the findings of
+//! [`verify`](crate::SingleflightLayer::verify) and [shadow mode](crate::middleware#shadow-mode). It can also look up a
+//! path in the cache, and purge paths, tags or everything.
 //!
-//! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge everything. Put
-//! it behind your own authentication, as in the example above.
+//! **The page has no authentication.** Anyone who can open it sees the paths that clients request, and can purge
+//! everything. Put it behind your own authentication, as in the example above. An internal port is not enough, because
+//! a website can reach it through an employee's browser (DNS rebinding).
 //!
 //! The purge of a path reaches every host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. Under
 //! [`own_uri`](crate::Invalidation::own_uri), a path that no rule targets is purged only for the entered query and the hosts that this
@@ -59,7 +61,7 @@
 //! The page is a tower service on a single path, so it also works in tonic or hyper. Each replica with the `admin` feature
 //! appears under its host name or `HOSTNAME`, with its process id if that name is shared. It remembers up to 2048 paths per
 //! layer, without query strings. Only while the page is open, replicas send reports of a few kilobytes through Redis, at most
-//! twice a second.
+//! twice a second. The reports contain those paths.
 
 mod overview;
 mod page;
