@@ -1,4 +1,4 @@
-//! Redis's CPU time and traffic for each kind of request, in fleets of several sizes. It prints the sizing table of `docs/redis.md`.
+//! Redis's CPU time and traffic for each kind of request, in fleets of several sizes. It prints the sizing table of `README.md`.
 //!
 //! Replicas are handles in this process, with the settings of `docs/production.md` apart from `verify`. The CPU time is that of the
 //! server's process, including system calls, minus that of the idle fleet.
