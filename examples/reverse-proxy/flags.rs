@@ -145,7 +145,7 @@ pub struct Flags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub ignore_cookies: Option<bool>,
     /// Cache all that RFC 9111 permits: `--policy origin` with the flags from `--collections` to `--ignore-cookies`. `=false` turns one of
-    /// them off. Only for an upstream that meets their conditions in docs/http-rules.md.
+    /// them off. Only for an upstream that meets their conditions in the documentation of `HttpCaching`.
     #[arg(long)]
     pub rfc: bool,
     /// Also share event streams and NDJSON. A client that joins late receives the stream from its start.

@@ -8,10 +8,13 @@ use crate::{middleware::strings::Strings, semantics::headers::header_name};
 
 /// Standard HTTP caching, driven by the response's headers as in RFC 9111.
 ///
-/// `Cache-Control`, `Expires` and `Age` decide how long a response is cached. This is meant for reverse proxies and clients,
-/// whose responses come from other services. Enable it with
-/// [`SingleflightLayer::http_caching`](super::super::SingleflightLayer::http_caching). The [HTTP rules](crate::docs::http_rules)
-/// list the details.
+/// `Cache-Control`, `Expires` and `Age` decide how long a response is cached, and stale responses are revalidated with a
+/// conditional request. This is meant for reverse proxies and clients, whose responses come from other services.
+///
+/// ```
+/// # use tower_singleflight::{HttpCaching, SingleflightLayer, backend::Memory};
+/// let layer = SingleflightLayer::new(Memory::new(), "gateway").http_caching(HttpCaching::new());
+/// ```
 ///
 /// A response is shared, even with waiting requests, only if it declares a lifetime (`max-age`, `s-maxage` or `Expires`), is
 /// `public`, or has `Last-Modified`. Any other response may be meant for a single client, and an `ETag` proves nothing because
@@ -20,6 +23,22 @@ use crate::{middleware::strings::Strings, semantics::headers::header_name};
 ///
 /// The duration of a request counts toward the age of its response. Waiting requests receive the response even if that
 /// duration exceeds its `max-age`.
+///
+/// To cache as much as a CDN, enable the settings below and
+/// [`Identity::rfc9111_authorization`](crate::Identity::rfc9111_authorization). They are off by default, because each is safe
+/// only with a suitable origin. If you also ignore cookies, the origin must send `private` with every response that depends on
+/// one.
+///
+/// # Rules
+///
+/// - `s-maxage` overrides `max-age`, which overrides `Expires`. An invalid `Expires` counts as expired.
+/// - `Vary` selects among stored responses, and `Vary: *` never matches. A stored `GET` response also answers `HEAD`.
+/// - Hop-by-hop headers are removed, and the body is never transformed. `Upgrade: h2c` is ignored.
+/// - The layer answers a range request by slicing the stored response. If that response is compressed, or the unit is not
+///   `bytes`, as in `Range: items=20-29`, the request goes to the origin.
+/// - Informational responses such as 103 Early Hints are never stored, because a tower service can return only one response.
+///
+/// In the repository, `tests/live/reverse_proxy` spells out every rule with the section of its RFC.
 ///
 /// # Revalidation
 ///
@@ -30,6 +49,26 @@ use crate::{middleware::strings::Strings, semantics::headers::header_name};
 /// The retry needs an empty request body, which the layer can construct for axum's `Body`, `Empty<Bytes>`,
 /// `Full<Bytes>`, `String`, and a `BoxBody` or `UnsyncBoxBody` with `BoxError` or `Infallible`. With another type, such
 /// as hyper's `Incoming`, the client receives the cached response, which is then evicted.
+///
+/// # Differences from the RFCs
+///
+/// Although the RFCs permit it, the layer does not:
+///
+/// - store a 401, 403, 407, or a response with `Set-Cookie` or a per-client token, because one wrong header would hand a session
+///   to every client.
+/// - store a body with a transfer coding other than `chunked`, which it cannot decode.
+/// - store a truncated body, or forward a client's validators on a miss, because waiting requests need a complete response.
+/// - combine partial responses without a strong validator, because the result could mix two versions.
+/// - accept a timestamp whose weekday contradicts its date, because either could be wrong.
+/// - update a stored response from a `HEAD`, because the next `GET` revalidates it anyway.
+/// - revalidate for a request with `no-cache`. With `request_directives`, such a request bypasses the cache, so that one client
+///   cannot replace everyone's response.
+/// - answer requests for multiple ranges, which are rare and go to the origin.
+/// - send the obsolete `Warning` header.
+/// - reveal the cache key in `Cache-Status`, which would help with cache poisoning.
+///
+/// The layer honours two opt-outs. With `no-cache="set-cookie"`, a response is stored without its cookie, and `must-understand`
+/// overrides `no-store` for known statuses.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct HttpCaching {
@@ -146,7 +185,7 @@ impl HttpCaching {
     ///   extra round trip.
     ///
     /// Use this only if the service honours `If-Range` and sends every byte of a requested range. Otherwise a client can receive
-    /// a 502.
+    /// a 502. Each encoding also needs its own `ETag`.
     ///
     /// Such a 502 also invalidates the URI. If `stale_if_error` has kept the whole response, the client receives its
     /// range from that response instead, and only the parts are removed. `ServeDir` in tower-http 0.6 ignores
@@ -182,7 +221,10 @@ impl HttpCaching {
         Self { normalizes: normalize_headers, ..self }
     }
 
-    /// Honours `Cache-Control` in requests, which lets clients force an execution. Default: off.
+    /// Honours `no-cache`, `max-age`, `min-fresh`, `max-stale` and `Pragma` in requests. Default: off.
+    ///
+    /// Clients can then force an execution, and every browser reload reaches the origin. `no-store` and `only-if-cached` are
+    /// always honoured.
     pub fn request_directives(self, request_directives: bool) -> Self {
         Self { request_directives, ..self }
     }
