@@ -12,12 +12,13 @@ use std::{
 use serde::Deserialize;
 use thiserror::Error;
 
-/// Whether a layer or a group shares results. The [rollout guide](crate::docs::rollout) explains how to move between modes.
+/// Whether a layer or a group shares results. The `middleware` module explains [how to move between
+/// modes](crate::middleware#shadow-mode).
 ///
 /// Writes invalidate in every mode, because other replicas may be in `On` mode.
 ///
-/// In `Off` and `Shadow`, a layer changes no headers, and uses neither `max_executions` nor the outage cache. A write
-/// still waits for its invalidation, and a layer with a `BodyKey` still reads the request body first.
+/// In `Off` and `Shadow`, neither `max_executions` nor the outage cache applies, so nothing protects the database. A write still
+/// waits for its invalidation.
 ///
 /// ```
 /// # use tower_singleflight::Mode;
@@ -37,20 +38,14 @@ pub enum Mode {
     ///
     /// Without one of the features `tracing`, `metrics`, `metrics-0_24` and `admin`, this mode behaves like `Off`.
     ///
-    /// - **Stored data.** A fingerprint is stored under a separate key, and is never served. It holds a hash of the
-    ///   response, and the names of the request's headers and cookies with 16-bit hashes of their values.
-    /// - **Load on Redis.** A write adds two background round trips, which record its route for a day. Replicas read
-    ///   these records when a response changes, at most ten times a second, and exchange their recent writes every 2 s.
-    ///   The backend and lease metrics include shadow traffic.
-    /// - **Limits.** A layer observes at most 16 384 requests concurrently. It sees writes to routes that are already
-    ///   on only if one of its clones has observed a request within five minutes.
-    /// - **Routes.** A route is axum's pattern or the gRPC method. Otherwise it is the first three path segments, with
-    ///   `{id}` for any that is not a lowercase word. Beyond 100 such routes, the rest count as `other`.
-    /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON body or value of up to
-    ///   64 KiB, and so are its `ETag` and checksum headers. Anything else is compared byte for byte, so use a `BTreeMap`
-    ///   there instead of a `HashMap`. A `HashSet` becomes an array, whose order always counts.
-    /// - **Groups.** Encoded values are compared. Each id in `run_many` counts as a request, and the first call after
-    ///   a `put` as a miss.
+    /// - **Stored data.** Each result leaves a fingerprint of a few hundred bytes under a separate key, which is never served.
+    /// - **Load on Redis.** This mode makes as many round trips as `On`, but in the background, and the backend and lease metrics
+    ///   include them. To reduce that load, observe fewer keys with `shadow_sample`.
+    /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON result of up to 64 KiB.
+    ///   Anything else is compared byte for byte, so use a `BTreeMap` there instead of a `HashMap`. A `HashSet` becomes an array,
+    ///   whose order always counts.
+    /// - **Groups.** Encoded values are compared. Each id in `run_many` counts as a request, and the first call after a `put` as
+    ///   a miss.
     Shadow,
 }
 

@@ -8,6 +8,9 @@ use crate::engine::Options;
 ///
 /// Memory use and waiting requests are counted together for all layers that use clones of the same backend handle.
 ///
+/// Some tables have a fixed size. A replica remembers the `Vary` headers of 4096 URIs, 8192 header values per layer, 4096
+/// uncacheable keys, and the refresh backoff of 16 384 keys. Forgetting an entry costs an extra round trip, wait or execution.
+///
 /// ```
 /// # use std::time::Duration;
 /// # use tower_singleflight::{Limits, SingleflightLayer, backend::Memory};
@@ -84,10 +87,10 @@ impl Limits {
 
     /// Sets how long the inner service may run before it is considered hung. Another request is then sent to it, and the first
     /// response serves everyone waiting. Default: 60 s. That happens much sooner if [clients give up and
-    /// retry](crate::docs::guarantees#when-clients-give-up-on-an-execution).
+    /// retry](crate::docs::how_it_works#when-a-leader-dies-or-hangs).
     ///
     /// The client whose request hangs keeps waiting for its own response, and the request keeps its permit of `max_executions`.
-    /// A timeout outside the layer ends only the wait, so add [one inside it](crate::docs::getting_started#timeouts) too.
+    /// A timeout outside the layer ends only the wait, so add [one inside it](crate::docs::layers#timeouts) too.
     ///
     /// A background refresh is cancelled after this time or 60 s, whichever is longer.
     ///
@@ -116,6 +119,8 @@ impl Limits {
 
     /// Sets how long requests for a key stop waiting for each other after two uncacheable responses in a row (hit-for-miss). A
     /// shareable response ends this period early. Default: 10 s.
+    ///
+    /// An inner layer counts separately, and so does each replica while Redis is down.
     pub fn uncacheable_ttl(mut self, ttl: Duration) -> Self {
         self.uncacheable_ttl = ttl;
         self
@@ -123,8 +128,8 @@ impl Limits {
 
     /// Sets how long a response body may take, counted from its headers, and still be cached. Default: 5 s.
     ///
-    /// A slower body is still [shared](crate::docs::streams). Requests that can only receive a complete body wait up to this long
-    /// for it. The same limit applies to a request body that the layer reads for its key.
+    /// A slower body is still [shared](crate::middleware#large-and-streamed-responses). Requests that can only receive a complete
+    /// body wait up to this long for it. The same limit applies to a request body that the layer reads for its key.
     ///
     /// # Panics
     ///
@@ -137,8 +142,8 @@ impl Limits {
 
     /// Sets the maximum size of a cached response body. Default: 1 MiB.
     ///
-    /// A larger body is still [shared](crate::docs::streams), so you need not raise this limit to coalesce large
-    /// responses. A cached body is held in memory in full, in several copies.
+    /// A larger body is still [shared](crate::middleware#large-and-streamed-responses), so you need not raise this limit to
+    /// coalesce large responses. A cached body is held in memory in full, in several copies.
     ///
     /// # Panics
     ///
@@ -152,7 +157,12 @@ impl Limits {
     /// Sets the total number of bytes that may be buffered for incomplete response bodies. Default: 256 MiB.
     ///
     /// The same amount again may be held for clients that read a shared body more slowly than others, and for responses that are
-    /// assembled from [ranges](super::HttpCaching::cache_ranges).
+    /// assembled from [ranges](super::HttpCaching::cache_ranges). A shared body uses at most 8 MiB of that, or 32 MiB without a
+    /// disk. Beyond these budgets, a replica needs:
+    ///
+    /// - 128 KiB plus one chunk per shared body, and 128 KiB per client that reads from disk;
+    /// - 64 MiB for data that arrives from Redis, plus 64 KiB per body;
+    /// - 16 MiB in Redis for data in transit, plus 32 KiB per body and waiting replica.
     ///
     /// When less than [`max_body`](Self::max_body) remains, new cache misses count as an [overload](Self::overload). A
     /// body that no longer fits is shared but not cached. The allocator may keep memory after a peak, so the process
@@ -172,7 +182,7 @@ impl Limits {
     ///
     /// A body whose declared length exceeds the available space is not shared. If space runs out partway through a
     /// body, its fast clients wait for its slow ones, and followers that are blocked for 2 s
-    /// [retry](crate::docs::streams#faults-in-the-middle-of-a-body).
+    /// [retry](crate::middleware#faults-in-the-middle-of-a-body).
     ///
     /// While space is exhausted, a follower that reads less than 1 MiB in 20 s is detached from the body. If the
     /// leader's client is that slow, all followers are detached instead. A detached response fails unless a new
@@ -184,8 +194,8 @@ impl Limits {
 
     /// Sets the directory of the spool files. Default: the system's temporary directory, such as `$TMPDIR`.
     ///
-    /// If that directory is backed by memory, choose one on disk. The files have no names and never outlive the
-    /// process. Each holds up to 64 MiB, and disappears with the last body in it.
+    /// If that directory is backed by memory, as on Cloud Run, choose one on disk or lower [`max_spooled`](Self::max_spooled).
+    /// The files have no names and never outlive the process. Each holds up to 64 MiB, and disappears with the last body in it.
     ///
     /// Without a writable directory, the layer uses only memory. A disk that has failed within the last minute counts
     /// as full.
@@ -196,7 +206,8 @@ impl Limits {
 
     /// Sets how long new requests can join a body that is not cached, and still receive it from the beginning. Default: 30 s.
     ///
-    /// A later request starts another execution. The window closes early in these cases:
+    /// A later request starts another execution, so an endless feed can start one per window. The window closes early in these
+    /// cases:
     ///
     /// - The body ends, its key is invalidated, its replica shuts down, or [`max_work`](Self::max_work) is about to
     ///   pass.
@@ -230,11 +241,11 @@ impl Limits {
 
     /// Sets a fixed limit on the requests that keep running after all their clients have disconnected. Any more are cancelled.
     ///
-    /// Without this setting, the limit adapts to the load: up to 256 such requests continue, but when another cache miss starts,
-    /// all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
+    /// By default, the limit adapts to the load: up to 256 such requests continue for up to 60 s, but when another cache miss
+    /// starts, all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
     ///
-    /// Background refreshes are counted separately, with the same limit. A miss that holds a permit of
-    /// [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
+    /// Background refreshes are counted separately, with the same limit, so zero disables early and background refreshes. A miss
+    /// that holds a permit of [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
     pub fn max_detached(mut self, calls: usize) -> Self {
         self.options.set_max_detached(calls);
         self

@@ -15,8 +15,9 @@ use super::{gate::Gate, reply_body::ReplyBody, tap::Tap};
 
 /// The body of a response from [`Singleflight`](super::super::Singleflight).
 ///
-/// It fails if the inner service's body fails. A body that is [streamed to followers](crate::docs::streams) also fails if the
-/// stream is interrupted and another execution does not produce the same bytes.
+/// It fails if the inner service's body fails. A body that is [streamed to
+/// followers](crate::middleware#large-and-streamed-responses) also fails if the stream is interrupted and another execution does
+/// not produce the same bytes.
 #[pin_project]
 pub struct ResponseBody<B: Body>(#[pin] Kind<B>);
 
