@@ -21,13 +21,56 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// let layer = SingleflightLayer::new(Memory::new(), "items").invalidation(invalidation);
 /// ```
 ///
-/// In any case, a write invalidates its own URI, and on the same host the `Location` of a 201, the `Content-Location` of a 2xx, and the
-/// `Destination` of `MOVE` and `COPY`. Any other `Location` loses only a cached redirect, 404 or 410. The
-/// [tags](crate::middleware::SingleflightLayer::tags) in a `Cache-Group-Invalidation` header (RFC 9875) are purged too, for the same host and
-/// layer name.
+/// In any case, a write invalidates its own URI, and on the same host the `Location` of a 201, the `Content-Location` of a 2xx,
+/// and the `Destination` of `MOVE` and `COPY`. The [tags](crate::middleware::SingleflightLayer::tags) in a
+/// `Cache-Group-Invalidation` header (RFC 9875) are purged too, for the same host and layer name.
 ///
-/// The guide says [which responses count as a success](crate::docs::invalidation#which-writes-count), and what follows a
-/// [write of unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome).
+/// The guide says [which writes count](crate::docs::invalidation#which-writes-count). A dry run of Laravel's Precognition
+/// invalidates nothing. The write itself runs as it does without the layer, and ends when its client leaves.
+///
+/// A read that overlaps a write receives either the old or the new page, and may have to wait while the handler runs twice. If
+/// writes arrive faster than the handler finishes, nothing is cached, and `Cache-Status` shows `lease lost`. After a write, the
+/// layer revalidates only with a strong `ETag`.
+///
+/// # Redirects
+///
+/// A write invalidates the page in its `Location` only after a 201, because the client may have chosen the destination of a
+/// redirect, as after a login. However, any `Location` purges a cached redirect, 404 or 410, both there and at the write's own
+/// path. That prevents a redirect loop when an article is renamed and then renamed back. If your rename handler sends no
+/// `Location`, give it a rule with the target `/articles/{any}`. Inertia's 409 with `X-Inertia-Redirect` or `X-Inertia-Location`
+/// counts as a redirect.
+///
+/// # Writes of unknown outcome
+///
+/// The pages of [such a write](crate::docs::invalidation#writes-of-unknown-outcome), or the values of a `Group::write`, expire
+/// immediately and again at doubling intervals, so a commit that is up to a minute late is hidden for at most twice its delay
+/// plus 2 s. Each expiry opens a [settle window](crate::SingleflightLayer::settle) of at least 5 s. The expired pages replace
+/// errors even without `stale_if_error`, but `stale_while_revalidate` serves them only under [`expiring`](Self::expiring).
+///
+/// - A streamed response that breaks off has an unknown outcome too. So does a gRPC status about an oversized message, which a
+///   gateway reports even if its upstream has committed and has sent too large a reply.
+/// - Any client can cause an unknown outcome. So a replica expires a page immediately at most once a second, and not while more
+///   than five such writes a second reach it. The page then expires within a second instead. A flood thus costs about one
+///   execution per page and second, and ends no running one.
+/// - A write without a response has no `PurgeTags`, so its rule applies, or else it expires everything. Nothing waits for that
+///   expiry, so a request within the next round trip to Redis can miss it.
+/// - `drain` sends one more expiry, and does not wait for the rest. A commit more than 5 s after that can stay hidden for the
+///   TTL, so keep the database's statement timeout below that if you can.
+/// - A backend handle repeats the expiry for 10 000 values, and for 10 000 URIs and tags. Further ones expire only once, within a
+///   second, and the log warns.
+///
+/// # Commits in outer middleware
+///
+/// If a write has an [extension](crate::docs::keys#extensions) that the layer does not know by default, even a declared one,
+/// outer middleware may commit later. The layer then invalidates again when the server takes the response's body. `ConnectInfo`
+/// and client certificates do not count, and [`outgoing`](crate::SingleflightLayer::outgoing) layers are exempt.
+///
+/// That costs one more round trip, for which the body waits. The head does not, so the next request after a redirect, a 204 or
+/// any other response without a body can be ahead of the invalidation. If the response is dropped before the server takes it, the
+/// outcome is unknown. Middleware that reads the body, as a logger may, is mistaken for the server.
+///
+/// An `IdempotencyLayer` inside this layer finishes its handler without the client, and this layer invalidates again when that
+/// handler ends. A gRPC write that streams its reply invalidates only once, before its status.
 #[derive(Clone)]
 #[must_use]
 pub struct Invalidation {
@@ -83,10 +126,13 @@ impl Invalidation {
     }
 
     /// Makes a write without a rule invalidate only its own URI, as in an HTTP cache (RFC 9111 §4.4). This replaces
-    /// [`everything`](Self::everything).
+    /// [`everything`](Self::everything). It is the default only with `outgoing`, `http_caching` or a custom backend.
     ///
     /// **Lists, other queries and related pages then stay outdated until their TTL ends**, unless a rule or a tag names them. A write
     /// that ends without a response has no [`PurgeTags`](crate::PurgeTags), so it misses the pages of its tags.
+    ///
+    /// An HTTP/1 request with an absolute URI (`GET http://host/path`) is cached separately from `GET /path`, so a write to
+    /// `/path` then invalidates that response only through a rule.
     ///
     /// # Panics
     ///
@@ -96,7 +142,8 @@ impl Invalidation {
         Self { everything: Some(false), ..self }
     }
 
-    /// Adds a rule: a successful write to the route `write` invalidates the routes in `reads`, with any host, query, variant and user.
+    /// Adds a rule: a successful write to the route `write` invalidates the routes in `reads`, with any host, query, variant and
+    /// user. A new rule also covers responses that are already cached. Default: no rules.
     ///
     /// Patterns have axum's syntax, and `write` may start with a method, as in `"PUT /users/{id}"`. A parameter in `reads` takes the
     /// value of the write's parameter with the same name, if both follow the same literal segment or both are the first segment.
@@ -117,6 +164,10 @@ impl Invalidation {
     ///   `everything` applies unless both have a rule. The layer cannot see `_method` in a form's body, so omit the method for such a route.
     /// - The log names a target that has matched no read, at the first write after 20 requests that were no hits, or after a minute.
     ///
+    /// At the level `INFO`, the log also names the frequent writes that invalidate everything. It gives a remedy for a rule that
+    /// can never apply, rules that are missing on the layer for writes, `PurgeTags` on a read, and a fallback whose stray `POST`
+    /// requests empty the cache.
+    ///
     /// # Panics
     ///
     /// If a pattern is malformed or has the syntax of another router, such as `/products*`, `/products/:id` or `/products/[id]`, or if the
@@ -128,7 +179,7 @@ impl Invalidation {
         }
     }
 
-    /// Adds a parsed rule, like [`route`](Self::route).
+    /// Adds a parsed rule, like [`route`](Self::route). Default: no rules.
     ///
     /// # Panics
     ///
@@ -140,8 +191,8 @@ impl Invalidation {
     }
 
     /// Makes writes end the TTL of responses instead of removing them. Within
-    /// [`stale_while_revalidate`](crate::SingleflightLayer::stale_while_revalidate), the old response is served while one replica refreshes
-    /// it, so no client waits. **This gives up read-your-writes**: the writer can see the old page too.
+    /// [`stale_while_revalidate`](crate::SingleflightLayer::stale_while_revalidate), the old response is served while one replica
+    /// refreshes it, so no client waits. **This gives up read-your-writes**: the writer can see the old page too. Default: off.
     ///
     /// A 202 still removes them, and so does a custom backend. For single pages or tags, use [`Handle::expiring`](crate::Handle::expiring).
     #[doc(alias = "soft purge")]
@@ -167,6 +218,7 @@ impl Invalidation {
     }
 
     /// Also invalidates everything below a path that `DELETE`, `MOVE` or `COPY` removes or replaces, as for WebDAV collections.
+    /// Default: off.
     ///
     /// This requires status 201, 202, 204 or 207, or a 200 with `Content-Length: 0`, and never applies to `/`. Responses get a
     /// [tag](crate::middleware::SingleflightLayer::tags) for each of their parent paths, so on Redis Cluster a hit needs a second round trip.
@@ -179,7 +231,8 @@ impl Invalidation {
         Self { collections: true, ..self }
     }
 
-    /// Invalidates additional URIs, written as clients request them. A URI without a host takes the host of the request.
+    /// Invalidates additional URIs, written as clients request them. A URI without a host takes the host of the request. Default:
+    /// none.
     ///
     /// Inside axum's `Router::nest`, the request's URI lacks the prefix, so read `OriginalUri` from its extensions. Strings that
     /// are not valid URIs are ignored. This is not a rule, so [`everything`](Self::everything) still applies.

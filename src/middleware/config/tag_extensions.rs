@@ -5,6 +5,8 @@
 /// An axum handler returns it as a part of its response, and any other service inserts it into the response's extensions. Any string is
 /// a tag, and clients never see it. A response with more than 500 tags is not shared.
 ///
+/// The log warns if a response lacks the tag of a `Group` value that it uses, unless the `Group` is called in a spawned task.
+///
 /// ```
 /// # #[cfg(feature = "axum")] {
 /// use axum::response::IntoResponse;
@@ -22,8 +24,9 @@ pub struct CacheTags(Vec<String>);
 /// Purges the responses with these [tags](CacheTags) after a write with any status, before its client receives the response.
 ///
 /// The purge reaches all replicas, and covers the responses with the same layer name: on all hosts, or under
-/// [`own_uri`](crate::Invalidation::own_uri) on that of the request. A write that returns it counts as having a rule, so it no longer
-/// invalidates everything. Return `PurgeTags::default()` from a write that changes no other page.
+/// [`own_uri`](crate::Invalidation::own_uri) on that of the request. A write that returns it counts as having a rule, so it no
+/// longer invalidates everything. Return `PurgeTags::default()` from a write that changes no other page. It does not reach the
+/// values of a `Group`, which need [`purge_tag`](crate::Handle::purge_tag).
 ///
 /// A gRPC handler inserts it into the extensions of its reply. It then covers all hosts of that layer, provided that the method is a
 /// [write](crate::GrpcSingleflightLayer::writes).

@@ -69,7 +69,7 @@ impl TagHeader {
         Self { name: HeaderName::from_static("cache-tag"), separator: Separator::Comma, is_kept: false }
     }
 
-    /// Leaves the header in the response, for a CDN in front of the service.
+    /// Leaves the header in the response, for a CDN in front of the service. By default, it is removed.
     pub fn keep(self) -> Self {
         Self { is_kept: true, ..self }
     }

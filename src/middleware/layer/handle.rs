@@ -16,8 +16,14 @@ use crate::{
 
 /// A handle for invalidating a layer's cached responses and changing its mode at runtime.
 ///
-/// Returned by [`SingleflightLayer::handle`](crate::middleware::SingleflightLayer::handle). To get one in another process, such as a
-/// background job, build a layer there with the same backend, name and key. Cloning is cheap.
+/// Returned by [`SingleflightLayer::handle`](crate::middleware::SingleflightLayer::handle). Cloning is cheap.
+///
+/// A job in another process builds its own layer with the same Redis and application name. Unless it only calls the `purge_*`
+/// methods, it also needs the same layer name, rules and key settings. Call the backend's `drain` before the job exits, so that
+/// failed invalidations are retried.
+///
+/// A handler is dropped when its client leaves, so one that uses a handle should put its commit and the call into one spawned
+/// task.
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Context>, WriteKind);
 
@@ -218,6 +224,8 @@ impl Handle {
     /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of
     /// [strict jobs](crate::Group::run_strict) are kept.
     ///
+    /// Use it for infrequent jobs, or after more than 10 000 changes.
+    ///
     /// # Errors
     ///
     /// If Redis is unreachable, as for [`invalidate`](Self::invalidate).
@@ -233,7 +241,8 @@ impl Handle {
         self.0.engine.purge(Purge::All, WriteKind::Removed).await
     }
 
-    /// Changes the layer's [mode](crate::docs::rollout) in this process. Requests that have already started keep their mode.
+    /// Changes the layer's [mode](crate::middleware#shadow-mode) in this process. Requests that have already started keep their
+    /// mode.
     ///
     /// The change also applies to clones of the layer, unless they have set their own [`mode`](crate::middleware::SingleflightLayer::mode).
     pub fn set_mode(&self, mode: Mode) {

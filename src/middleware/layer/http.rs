@@ -72,7 +72,7 @@ impl SingleflightLayer {
         }
     }
 
-    /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body.
+    /// Also coalesces read-only `POST` and `QUERY` requests, keyed by their request body. Default: off.
     ///
     /// Use this only on routes where all such requests are read-only. The inner service then receives a
     /// [`RequestBody`](crate::middleware::RequestBody), which the routers of axum and tonic accept.
@@ -111,10 +111,11 @@ impl<M> SingleflightLayer<M> {
     /// For negative caching, return [`Share::For`] from [`share`](Self::share), or use [`http_caching`](Self::http_caching),
     /// which caches a 404 that declares a lifetime. Server errors are cached only with [`HttpCaching::cache_errors`].
     ///
-    /// A frequently requested response is refreshed shortly before it expires (refresh-ahead). One request runs the handler, while all
-    /// others get hits unless it takes longer than half the TTL or a minute. If the refresh fails or finds no free permit, that request
-    /// receives the cached response too. With [`scope`](Self::scope) or [`stale_while_revalidate`](Self::stale_while_revalidate), the
-    /// refresh runs in the background instead. [`Limits::max_detached`](crate::middleware::Limits::max_detached) limits these refreshes.
+    /// A frequently requested response is [refreshed early](crate::docs::caching#early-refresh-of-hot-keys) (refresh-ahead), when
+    /// one replica receives two requests while the remaining TTL is below `min(1.5 × handler time, ttl / 2)`. The second request
+    /// runs the handler, while all others get hits unless it takes longer than half the TTL or a minute. If its client leaves,
+    /// the refresh ends. With [`stale_while_revalidate`](Self::stale_while_revalidate), the refresh starts only after the expiry.
+    /// [`Limits::max_detached`] limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
     }
@@ -140,6 +141,10 @@ impl<M> SingleflightLayer<M> {
     ///
     /// Without a TTL, every response is stale from the start, and is served this way until the window ends.
     ///
+    /// When a refresh ends in an `Err`, a 5xx or a 429, each replica retries with jittered backoff from 250 ms to 10 s, and
+    /// honours `Retry-After` for up to a minute. A `HEAD` or `Range` request that finds a stale response calls the handler
+    /// without updating the cache, and receives the stale response if this call or a recent refresh has failed.
+    ///
     /// A response's own `stale-while-revalidate` overrides this window, and its `s-maxage` or `must-revalidate` disables it.
     #[doc(alias = "warmup_window")]
     pub fn stale_while_revalidate(self, window: Duration) -> Self {
@@ -157,15 +162,32 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets how long the database may take to show a write, for example on a standby. Default: 0, and 5 s after a 202 or a failed write.
     ///
-    /// For this long after a URI, rule or tag was invalidated, its responses are cached only briefly, so an old page lasts for about twice
-    /// the real lag and not for its TTL. A window of 10 s costs a hot page about six more executions per write. Handlers can
-    /// [learn of the write](crate::RecentWrite). See [When the database lags](crate::docs::invalidation#when-the-database-lags).
+    /// For this long after a URI, rule or tag was invalidated, its new responses are
+    /// [provisional](crate::docs::invalidation#when-the-database-lags): their lifetime is the time from the write to the start of
+    /// their handler, plus 200 ms. An outdated page thus lasts for about twice the real lag and not for its TTL. A window of 10 s
+    /// costs a hot page about six more executions per write. Handlers can [learn of the write](crate::RecentWrite).
+    ///
+    /// An expired provisional response is still served if the handler fails, until its normal TTL ends. With `stale_if_error`, an
+    /// overloaded layer also serves it instead of delaying or rejecting the request. `stale_while_revalidate` applies to it only
+    /// after a soft purge.
+    ///
+    /// A result that is built from an expired or provisional `Group` value after a write is provisional too, so a page catches up
+    /// about a second after its values do. This needs the `Group` to be called in the same task, and the value to be purged no
+    /// later than the page.
+    ///
+    /// In these cases there is no window, so a page from a lagging standby can stay outdated for its TTL:
+    ///
+    /// - You call `purge_all`.
+    /// - A failover loses an invalidation, and the layer sends it again.
+    /// - Redis is down, so the outage cache stores a page without knowing its URI's window.
+    /// - Redis is flushed during the window of an individually invalidated URI. The windows of rules, tags and writes that
+    ///   invalidate everything survive a flush in running replicas.
     #[doc(alias("replication lag", "hold-off"))]
     pub fn settle(self, window: Duration) -> Self {
         self.set(|config| config.limits.options.settle = window)
     }
 
-    /// Lets the response's `Cache-Control` decide whether it is shared and how long it is cached, as in RFC 9111.
+    /// Lets the response's `Cache-Control` decide whether it is shared and how long it is cached, as in RFC 9111. Default: off.
     ///
     /// The TTL then becomes the default for responses that declare no lifetime. The stale windows become defaults too, unless a
     /// response has `must-revalidate`, `proxy-revalidate` or `s-maxage`. Like any HTTP cache, the layer then
@@ -174,9 +196,10 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.cache.http = Some(http_caching))
     }
 
-    /// Decides for each response whether it is shared, and how long it is cached.
+    /// Decides for each response whether it is shared, and how long it is cached. Default: [`Share::Default`] for all.
     ///
-    /// Responses that are [never shared](crate::middleware#responses), such as one with `Set-Cookie`, are not passed to `share`.
+    /// Responses that are [never shared](crate::docs::caching#responses-that-are-not-cached), such as one with `Set-Cookie`, are
+    /// not passed to `share`.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -212,8 +235,8 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets the tags (surrogate keys) of a response, in addition to those in its `Cache-Groups` header. Default: none.
     ///
-    /// [`Handle::purge_tag`] removes all responses with a tag. Layers and groups on one backend share their tags. A response with more
-    /// than 500 tags is not shared.
+    /// [`Handle::purge_tag`] removes all responses with a tag. Layers and groups on one backend share their tags. A response with
+    /// more than 500 tags is not shared. A later call replaces the closure.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
@@ -232,7 +255,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.tags.set(tags))
     }
 
-    /// Also reads tags from a response header, which is removed before the response reaches the client.
+    /// Also reads tags from a response header, which is removed before the response reaches the client. Default: none.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, TagHeader, backend::Memory};
@@ -243,15 +266,19 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Customizes the cache key, which decides which requests count as identical (see [`RequestKey`]). Repeated calls accumulate.
+    /// Default: the host, the path, the query and nearly all headers.
     ///
-    /// The closure also receives the head of each write to any clone of this layer, as a `GET`, to find the key to invalidate. A write may
-    /// lack the extensions of a read, so set the host, path and query first, and then call [`RequestKey::bypass`] if one is missing.
+    /// The closure also receives the head of each write to any clone of this layer, as a `GET`, to find the key to invalidate. A
+    /// write may lack the extensions of a read, so set the host, path and query first, and then call [`RequestKey::bypass`] if
+    /// one is missing. If the closure returns before it has called a method such as `only_query`, the write invalidates the wrong
+    /// key.
     pub fn key(self, key: impl Fn(RequestKey<'_>) -> RequestKey<'_> + Send + Sync + 'static) -> Self {
         self.set(|config| config.keys.add(key))
     }
 
-    /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#http-clients). The key then has the scheme, host and
-    /// port of the upstream, whatever the HTTP version, and writes and [`Handle::invalidate`] affect only that upstream.
+    /// Declares that the layer wraps a [client](crate::docs::grpc_and_clients#http-clients). The key then has the scheme, host
+    /// and port of the upstream, whatever the HTTP version, and writes and [`Handle::invalidate`] affect only that upstream.
+    /// Default: the layer wraps a server.
     ///
     /// Without this setting, an HTTP/2 request looks like one that a server has received, so all upstreams on `localhost` and
     /// private IP addresses share their responses.
@@ -268,7 +295,8 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.keys.is_outgoing = true)
     }
 
-    /// Sets which requests identify a user, and which users share responses: see [`Identity`].
+    /// Sets which requests identify a user, and which users share responses. Default: [`Identity::new`], with which requests that
+    /// have credentials bypass the layer.
     ///
     /// This replaces the whole identity, including its [`partition_by`](Identity::partition_by). Dropping a partition logs a warning,
     /// unless `identity` starts from [`Identity::unpartitioned`].
@@ -279,9 +307,18 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Declares types of extensions that are equal for all clients, such as a database pool. Repeated calls add further types.
+    /// Default: only the types of this crate, axum's router, hyper, hyper-util, reqwest, tonic, tower-http and tracing are known.
     ///
     /// A request with an unknown extension bypasses the layer, because outer middleware may have put a user, a session or a nonce
     /// there. A response with one is not shared, because its copies would lack it. See [Extensions](crate::docs::keys#extensions).
+    ///
+    /// A declaration applies to requests and responses, and stays when you call [`identity`](Self::identity).
+    ///
+    /// - Declare axum's `ConnectInfo` only if nothing inside the layer reads the address.
+    /// - The layer cannot tell whether tonic's `TlsConnectInfo` has a client certificate. Declare it if you ask for none, and
+    ///   otherwise partition by the certificate.
+    /// - If a response has an extension for outer middleware, move that middleware inside. Declare the type only if no response
+    ///   changes without it.
     ///
     /// Write each name as the log prints it, or use [`type_name`](std::any::type_name):
     ///
@@ -304,7 +341,7 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.invalidation = invalidation)
     }
 
-    /// Sets timeouts and memory limits: see [`Limits`].
+    /// Sets timeouts and memory limits, replacing all earlier ones. Default: [`Limits::new`].
     pub fn limits(self, limits: Limits) -> Self {
         self.set(|config| config.set_limits(limits))
     }
@@ -347,9 +384,12 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.limit_bypassed = limit_bypassed)
     }
 
-    /// Streams a large or slow body to the waiting requests on all replicas while it is being produced. This applies to a body
-    /// that exceeds [`Limits::max_body`] or takes longer than half a second. Default: on. See [large and streamed
-    /// responses](crate::docs::streams).
+    /// [Streams a large or slow body](crate::middleware#large-and-streamed-responses) to the waiting requests on all replicas
+    /// while it is being produced. Default: on.
+    ///
+    /// Followers start receiving a body when it is complete, when it exceeds [`Limits::max_body`], or at the latest 500 ms after
+    /// its headers. A unary gRPC reply starts only after its `OK` status. If a short body with a `Content-Length` stalls, its
+    /// followers wait for the next chunk, or share a second execution after [`Limits::body_timeout`].
     ///
     /// With `false`, waiting requests receive only complete responses up to that size, and wait up to [`Limits::body_timeout`]
     /// for them.
@@ -363,6 +403,10 @@ impl<M> SingleflightLayer<M> {
     /// Waiting requests start receiving the stream immediately, and a request that joins within [`Limits::join_window`] receives
     /// it from the beginning. If the leader's replica dies, a stream that differs from run to run ends with an error on all
     /// replicas.
+    ///
+    /// `Cache-Control: no-cache` does not prevent sharing such a stream, and `Last-Event-ID` and `Accept: text/event-stream` are
+    /// part of its key. A finished stream is not cached, so a reconnecting `EventSource` does not replay it forever. The
+    /// exception is a JSON stream whose headers permit caching under [`http_caching`](Self::http_caching).
     ///
     /// ```
     /// # use axum::{Router, routing::get};
@@ -381,6 +425,7 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
+    /// Default: none.
     ///
     /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
     /// during a background refresh, and after the leading request has been dropped. With this setting, early refreshes
@@ -416,10 +461,12 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.scope = Some(Scope::new(scope)))
     }
 
-    /// Sets the [mode](crate::docs::rollout) in which the layer starts. Default: [`Mode::On`].
+    /// Sets the [mode](crate::middleware#shadow-mode) in which the layer starts. Default: [`Mode::On`].
     ///
     /// The layer and any clones made from it afterwards get their own mode switch, so routes can be rolled out one at a time. To
     /// [change the mode](Handle::set_mode) at runtime, call [`handle`](Self::handle) after this method.
+    ///
+    /// In `Off` and `Shadow`, the layer changes no headers. With a [`BodyKey`], it still reads the request body first.
     ///
     /// ```
     /// # use tower_singleflight::{Mode, SingleflightLayer, backend::Memory};

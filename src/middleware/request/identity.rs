@@ -37,8 +37,8 @@ use crate::{key::Key, semantics::headers::header_name};
 /// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
 ///   [The key](super::key::RequestKey) has the location, and whether the address is private.
 ///
-/// **A cache hit skips the handler.** Wherever you ignore a credential, the handler must check no permission. Otherwise, authorize in
-/// middleware outside the layer, or [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+/// If handlers check permissions, read [When handlers authorize](crate::docs::getting_started#when-handlers-authorize) before you
+/// ignore a credential.
 ///
 /// ```
 /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
@@ -109,7 +109,7 @@ impl Identity {
         Self { partitioning: Partitioning::Waived, ..Self::default() }
     }
 
-    /// Adds a header that identifies a user.
+    /// Adds a header that identifies a user. Default: the headers that [`Identity`] lists.
     ///
     /// # Panics
     ///
@@ -118,13 +118,13 @@ impl Identity {
         self.set(name, true)
     }
 
-    /// Stops treating a header as identifying a user. Requests that differ only in this header then share responses.
+    /// Stops treating a header as identifying a user. Requests that differ only in this header then share responses. By default,
+    /// no header is ignored.
     ///
     /// Use this only for headers that no handler reads. A trailing `*` matches any suffix, as in `x-amzn-oidc-*`. With
     /// [`partition_by`](Self::partition_by), this applies only to requests that have a partition.
     ///
-    /// The handler must check no permission, even if all who pass the check receive the same response, because a hit skips it.
-    /// Otherwise, [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    /// The handler [must check no permission](crate::docs::getting_started#when-handlers-authorize).
     ///
     /// # Panics
     ///
@@ -138,9 +138,10 @@ impl Identity {
         self
     }
 
-    /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Use this only for cookies that no handler
-    /// reads. If you ignore a session cookie, the handler must check no permission; otherwise,
-    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Default: none.
+    ///
+    /// Use this only for cookies that no handler reads, [even to check a
+    /// permission](crate::docs::getting_started#when-handlers-authorize).
     ///
     /// If the value of an ignored cookie contains a comma, a space, a quote or JSON, some servers parse it as several cookies.
     /// The layer therefore strips it from any request whose response may be shared. Any other malformed `Cookie` header counts as
@@ -159,11 +160,10 @@ impl Identity {
     }
 
     /// Shares the response to a request with `Authorization` if it has `public`, `s-maxage` or `must-revalidate`, as RFC 9111
-    /// §3.5 allows.
+    /// §3.5 allows. Default: off.
     ///
     /// Requests with and without `Authorization` then share responses. Use this only if your handlers set these directives
-    /// deliberately. A handler that sets them must check no permission; otherwise,
-    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    /// deliberately, and [check no permission](crate::docs::getting_started#when-handlers-authorize) where they do.
     ///
     /// An error may be caused by a request's credentials, so a request with `Authorization` is less likely to
     /// [evict a stale response](crate::docs::caching#removed-and-locked-pages). A 401 or 407 never evicts, a 404 or 410
@@ -174,10 +174,10 @@ impl Identity {
     }
 
     /// Partitions the cache per user or tenant: requests share responses only if `partition` returns the same bytes for them.
+    /// Default: no partition.
     ///
     /// Any headers that identify a user must also be equal. To share responses among all users of a tenant or role,
-    /// [ignore](Self::ignore_header) those headers. The handler must then check no permission; otherwise,
-    /// [use a `Group` after the check](crate::docs::choosing#when-handlers-authorize).
+    /// [ignore](Self::ignore_header) those headers.
     ///
     /// Return a user that middleware outside the layer has verified. If you return a raw credential that only the handler verifies, a
     /// revoked credential still receives its cached responses until they expire or a write invalidates them.

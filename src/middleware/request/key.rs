@@ -61,9 +61,10 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// | those that the layer handles: conditions, `Range`, `Cache-Control`, `Pragma`, `Accept-Encoding` | no |
 /// | credentials, and whatever the [`Identity`] ignores | no: the `Identity` decides |
 ///
-/// If a handler reads one of these, send `Vary` or add it with [`header`](Self::header). Once a replica has seen 100 values of a header
-/// without a repeat, requests with a new value bypass the layer, and the log names the header. That does not apply to a header that you
-/// add, or with [`trust_vary`](Self::trust_vary).
+/// If a handler reads one of these, send `Vary` or add it with [`header`](Self::header). The log names a header once four of its
+/// values have missed on one page. A header with a new value in every request would fill Redis, so once a replica has seen 100
+/// values of a header without a repeat, requests with a new value bypass the layer with a permit of `max_executions`, and the log
+/// names the header. That does not apply to a header that you add, or with [`trust_vary`](Self::trust_vary).
 ///
 /// **Proxies.** Even with [`trust_vary`](Self::trust_vary), the key has the headers that forward or rewrite the scheme, host or path:
 ///
@@ -186,7 +187,7 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Adds an arbitrary value to the key.
+    /// Adds an arbitrary value to the key. By default, the key has no such part.
     ///
     /// Requests that identify a user still bypass the layer, and so do those with an extension that is not
     /// [declared](crate::SingleflightLayer::ignore_extensions). To key by user or tenant, use [`Identity::partition_by`].
@@ -196,7 +197,7 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Adds the host and port exactly as the client sent them, even for `localhost` and private IP addresses.
+    /// Adds the host and port exactly as the client sent them, even for `localhost` and private IP addresses. Default: off.
     ///
     /// Use this only if the handler includes them in its response, for example in links.
     pub fn host(mut self) -> Self {
@@ -205,7 +206,7 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes the host name from the key, for replicas that are reached under different names.
+    /// Removes the host name from the key, for replicas that are reached under different names. Default: off.
     ///
     /// If a handler puts the host into its response, add [`host`](Self::host) as well. Each host then has its own response, and they
     /// are invalidated together.
@@ -215,13 +216,13 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes query parameters from the key by name. A trailing `*` matches any suffix, as in `utm_*`.
+    /// Removes query parameters from the key by name. A trailing `*` matches any suffix, as in `utm_*`. Default: none.
     pub fn ignore_query(self, names: impl Strings) -> Self {
         let names: Vec<_> = names.into_iter().collect();
         self.select_query(|query| query.ignore(&names))
     }
 
-    /// Keeps only these query parameters in the key. A trailing `*` matches any suffix.
+    /// Keeps only these query parameters in the key. A trailing `*` matches any suffix. Default: all parameters.
     ///
     /// `only_query([])` removes the whole query. A later call replaces an earlier one, so a clone of a layer can name more parameters.
     /// It also overrides an earlier [`ignore_query`](Self::ignore_query), unless that names the parameter more precisely.
@@ -230,13 +231,14 @@ impl<'a> RequestKey<'a> {
         self.select_query(|query| query.only(&names))
     }
 
-    /// Ignores the order of the query parameters. Repeated parameters keep their order.
+    /// Ignores the order of the query parameters. Repeated parameters keep their order. Default: off.
     pub fn sort_query(mut self) -> Self {
         self.switches.sort_query = true;
         self.select_query(SelectedQuery::sort)
     }
 
-    /// Ignores path parameters whose name starts with `_`, as in `/users/{id}/avatar/{_version}`.
+    /// Ignores path parameters whose name starts with `_`, as in `/users/{id}/avatar/{_version}`. By default, the whole path
+    /// counts.
     ///
     /// The pattern uses axum's route syntax and is matched against the whole path that the client sent. If a request does not
     /// match, its full path remains part of the key.
@@ -254,7 +256,8 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Removes headers from the key by name. A trailing `*` matches any suffix.
+    /// Removes headers from the key by name. A trailing `*` matches any suffix. Default: only the exceptions that [`RequestKey`]
+    /// lists.
     ///
     /// Use this only for headers that no handler reads, or that the response lists in `Vary`. A request that
     /// [identifies a user](Identity) still bypasses the layer.
@@ -270,23 +273,24 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// Like [`ignore_headers`](Self::ignore_headers), for a header that forwards the host, scheme or path, and that the proxy overwrites
-    /// on every request.
+    /// Like [`ignore_headers`](Self::ignore_headers), for a header that forwards the host, scheme or path, and that the proxy
+    /// overwrites on every request. Default: none.
     pub fn ignore_forwarded(self, names: impl Strings) -> Self {
         self.ignore_headers(names)
     }
 
     /// Removes all headers from the key but those of proxies and page fragments, and those added with [`header`](Self::header).
+    /// Default: off.
     ///
-    /// **Each response must then list in `Vary` every other header that it depends on.**
-    /// [`http_caching`](crate::SingleflightLayer::http_caching) implies this.
+    /// **Each response must then list in `Vary` every other header that it depends on**, such as `Accept` if the handler chooses
+    /// between HTML and JSON. [`http_caching`](crate::SingleflightLayer::http_caching) implies this.
     pub fn trust_vary(mut self) -> Self {
         self.switches.trust_vary = true;
         self
     }
 
     /// Makes the request bypass the layer: it goes to the inner service and shares nothing. A successful `PUT` still invalidates
-    /// its URI.
+    /// its URI. Default: off.
     pub fn bypass(mut self) -> Self {
         self.bypasses = true;
         self
