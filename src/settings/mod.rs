@@ -52,7 +52,6 @@
 //! | [`GrpcSettings`] | a [`GrpcSingleflightLayer`](crate::GrpcSingleflightLayer) |
 //! | [`GroupSettings`] | a [`Group`](crate::Group) |
 //! | [`IdempotencySettings`] | an [`IdempotencyLayer`](crate::IdempotencyLayer) |
-//! ```
 //!
 //! - Each field has the same name and meaning as the builder method that it calls. A missing field leaves its setting unchanged,
 //!   and a list adds to what the code has set, except that `only_query` replaces it. `outgoing` and closures can only be set in code.
