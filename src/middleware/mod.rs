@@ -184,7 +184,7 @@
 //! differ.
 //!
 //! **Shadow mode cannot see a permission check that every client passes.** The [leak
-//! test](crate::docs::testing#test-your-router) finds such a check if you list a visitor who is refused. For the same
+//! test](crate::docs::testing) finds such a check if you list a visitor who is refused. For the same
 //! reason, no comparison tells you that the rule for a logout, or for any other write that revokes access, must list
 //! every route that is cached per user.
 //!

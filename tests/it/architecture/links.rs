@@ -1,6 +1,10 @@
-//! Links between documents.
+//! Links between documents, and the shape of the guides.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use super::source;
 
@@ -13,6 +17,14 @@ struct Link {
 
 fn read(path: &Path) -> String {
     fs::read_to_string(source::root().join(path)).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Returns the pages of the manual.
+fn guides() -> Vec<PathBuf> {
+    let mut guides = source::documents(Path::new("docs"));
+    guides.retain(|path| !path.starts_with("docs/internals"));
+    assert!(guides.len() > 10, "only {guides:?} were found");
+    guides
 }
 
 /// Returns the lines outside of code blocks.
@@ -75,10 +87,10 @@ fn links_between_documents_resolve() {
 /// Rustdoc shows the guides on other addresses than GitHub. `src/docs/links.md` defines all of their links for rustdoc.
 #[test]
 fn links_of_guides_are_defined_for_rustdoc() {
-    let definitions = read(Path::new("src/docs/links.md")) + &read(Path::new("src/docs/images.md"));
+    let definitions = read(Path::new("src/docs/links.md"));
     let defined: BTreeSet<_> = links(&definitions).into_iter().filter_map(|link| link.label).collect();
     let mut wrong = Vec::new();
-    for guide in source::documents(Path::new("docs")).into_iter().filter(|path| !path.starts_with("docs/internals")) {
+    for guide in guides() {
         let text = read(&guide);
         for Link { label, target } in links(&text).into_iter().filter(|link| !link.target.contains("://")) {
             match label {
@@ -89,11 +101,23 @@ fn links_of_guides_are_defined_for_rustdoc() {
             }
         }
         let text = prose(&text).collect::<Vec<_>>().join("\n");
-        let used = defined.iter().filter(|label| text.contains(&format!("[{label}]")));
+        // The text of `[text][label]` or `[text](#anchor)` names no definition.
+        let used = defined
+            .iter()
+            .filter(|label| text.split(&format!("[{label}]")).skip(1).any(|rest| !rest.starts_with(['[', '('])));
         wrong.extend(
             used.filter(|label| !text.contains(&format!("\n[{label}]: ")))
                 .map(|label| format!("{}: define `{label}` for readers of the repository", guide.display())),
         );
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn guides_have_code_before_their_first_section() {
+    let opens_with_code = |guide: &Path| {
+        read(guide).lines().take_while(|line| !line.starts_with("## ")).any(|line| line.starts_with("```"))
+    };
+    let wrong: Vec<_> = guides().into_iter().filter(|guide| !opens_with_code(guide)).collect();
+    assert!(wrong.is_empty(), "show code before the first `##` heading of {wrong:?}");
 }
