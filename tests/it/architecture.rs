@@ -1,7 +1,7 @@
 //! Checks the sources against the rules in ARCHITECTURE.md and CONTRIBUTING.md.
 
 mod circles;
-mod configuration;
+mod defaults;
 mod diagnostics;
 mod links;
 mod source;

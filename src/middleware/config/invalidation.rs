@@ -110,7 +110,8 @@ impl Invalidation {
         Self { is_enabled: false, ..Self::default() }
     }
 
-    /// Makes a write without a rule invalidate all responses of the layers with this name, on all hosts. That is the usual default.
+    /// Makes a write without a rule invalidate all responses of the layers with this name, on all hosts.
+    /// Default: on, except where [`own_uri`](Self::own_uri) is the default.
     ///
     /// A write has a rule if a [`route`](Self::route) names it, or if it returns [`PurgeTags`](crate::PurgeTags). Other layers, groups and
     /// locks are not affected. Responses stay cached only between two such writes, so give frequent ones a rule.
@@ -126,7 +127,7 @@ impl Invalidation {
     }
 
     /// Makes a write without a rule invalidate only its own URI, as in an HTTP cache (RFC 9111 §4.4). This replaces
-    /// [`everything`](Self::everything). It is the default only with `outgoing`, `http_caching` or a custom backend.
+    /// [`everything`](Self::everything). Default: on only with `outgoing`, `http_caching` or a custom backend.
     ///
     /// **Lists, other queries and related pages then stay outdated until their TTL ends**, unless a rule or a tag names them. A write
     /// that ends without a response has no [`PurgeTags`](crate::PurgeTags), so it misses the pages of its tags.

@@ -57,7 +57,7 @@ use crate::{
 /// with an [unknown extension](Self::ignore_extensions), such as a user from an interceptor or the `TlsConnectInfo` of tonic's TLS.
 ///
 /// If only some methods return personal data, ignore the credential, and let `partition_by` return a constant for the public methods and
-/// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients#grpc-servers).
+/// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients).
 /// If the handlers of those methods check permissions, see
 /// [When handlers authorize](crate::docs::getting_started#when-handlers-authorize).
 ///
@@ -160,8 +160,8 @@ impl GrpcSingleflightLayer {
     /// Adds methods that write, in the same form as [`methods`](Self::methods). Such a call invalidates all cached replies of the gRPC layers
     /// with this name, on all replicas, unless it has a [rule](Self::rule) or returns [`PurgeTags`](crate::PurgeTags).
     ///
-    /// If no clone of a server's layer has this setting or a rule, each method that none of them shares is a write, except health checks
-    /// and reflection. That default needs `Redis` or `Memory`, and does not apply with [`outgoing`](Self::outgoing).
+    /// By default, if no clone of a server's layer has this setting or a rule, each method that none of them shares is a write, except health
+    /// checks and reflection. That needs `Redis` or `Memory`, and does not apply with [`outgoing`](Self::outgoing).
     ///
     /// The client receives the call's status only after the purge, unless the call is [refused](crate::docs::invalidation#which-writes-count).
     /// If the client leaves or its deadline passes, the call ends as it does without the layer, and its

@@ -172,6 +172,7 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Adds the whole value of a header to the key, even if it is not there by default. A missing header differs from an empty one.
+    /// Default: the headers that [`RequestKey`] describes.
     ///
     /// A header that is part of the key no longer [identifies a user](Identity), because only requests with the same value share
     /// a response.

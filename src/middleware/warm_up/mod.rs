@@ -82,7 +82,7 @@ impl<S: Clone> WarmUp<S> {
         }
     }
 
-    /// Adds a header to all requests.
+    /// Adds a header to all requests. Default: none.
     ///
     /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So give
     /// the layer [`trust_vary`](super::RequestKey::trust_vary), provided that your responses list in `Vary` the headers that they

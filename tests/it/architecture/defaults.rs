@@ -1,9 +1,9 @@
-//! Keeps `docs/configuration.md` complete.
+//! Each setting documents its default.
 //!
-//! A setting is a `pub fn` that is not hidden, takes `self` by value and returns its own type. The page has a heading with the name
-//! of each such type in backticks, and below it a table whose first column names the settings.
+//! A setting is a `pub fn` that is not hidden, takes `self` by value and returns its own type. A method named `settings` is none: it
+//! applies a file by calling the others, and so has no value of its own.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeMap, fs};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
@@ -13,36 +13,37 @@ use super::source;
 const NOT_BUILDERS: [&str; 10] =
     ["BackendError", "Begun", "Fence", "Instant", "KeyBuilder", "Lifetimes", "LockName", "Notice", "Tags", "Timing"];
 
-/// Settings, each written as `Type::method`.
-type Settings = BTreeSet<String>;
+/// The doc comment of each setting, by `Type::method`.
+type Settings = BTreeMap<String, String>;
 
-/// Fails if a setting is added without a row on the page, or if a row outlives its setting.
+/// Fails if a setting is added whose default users could only learn from its code.
 #[test]
-fn page_lists_every_setting() {
-    let mut declared = Settings::new();
+fn settings_state_their_default() {
+    let mut settings = Settings::new();
     for file in source::files("src".as_ref()) {
         let text = fs::read_to_string(source::root().join(file)).unwrap();
-        collect(text.parse().unwrap(), &mut declared);
+        collect(text.parse().unwrap(), &mut settings);
     }
-    assert!(declared.contains("RedisBuilder::command_timeout"), "the settings were not found: {declared:?}");
+    assert!(settings.contains_key("RedisBuilder::command_timeout"), "the settings were not found: {settings:?}");
 
-    let listed = listed(&fs::read_to_string(source::root().join("docs/configuration.md")).unwrap());
-    let missing: Vec<_> = declared.difference(&listed).collect();
-    let unknown: Vec<_> = listed.difference(&declared).collect();
-    assert!(missing.is_empty(), "add a row to docs/configuration.md, below a heading that names the type: {missing:?}");
-    assert!(unknown.is_empty(), "docs/configuration.md lists settings that do not exist: {unknown:?}");
+    settings.retain(|_, docs| !docs.contains("Default: ") && !docs.contains("By default, "));
+    assert!(settings.is_empty(), "write \"Default: \" or \"By default, \" in the docs of {:?}", settings.keys());
 }
 
 #[test]
 fn settings_are_recognized_by_their_signature() {
     let code = "
         impl<T: Clone> Builder<T> where T: Send {
+            /// By
+            /// default, it is off.
+            #[must_use = \"it is a copy\"]
             pub fn plain(self, on: bool) -> Self {}
             pub const fn constant(mut self) -> Self {}
             pub fn generic<F: Fn(u8) -> u8>(self, map: F) -> Builder<F> where F: Send {}
             #[doc(hidden)]
             pub fn hidden(self) -> Self {}
             pub(crate) fn internal(self) -> Self {}
+            pub fn settings(self, file: &File) -> Self {}
             pub fn new() -> Self {}
             pub fn copy(&self) -> Self {}
             pub fn build(self) -> Product {}
@@ -50,21 +51,9 @@ fn settings_are_recognized_by_their_signature() {
 
     let mut found = Settings::new();
     collect(code.parse().unwrap(), &mut found);
-    assert_eq!(Vec::from_iter(found), ["Builder::constant", "Builder::generic", "Builder::plain"]);
-}
-
-fn listed(page: &str) -> Settings {
-    let quoted = |text: &str| text.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
-    let mut settings = Settings::new();
-    let mut builder = None;
-    for line in page.lines() {
-        if line.starts_with('#') {
-            builder = quoted(line).pop();
-        } else if let (Some(builder), Some(first_cell)) = (&builder, line.split('|').nth(1)) {
-            settings.extend(quoted(first_cell).iter().map(|name| format!("{builder}::{name}")));
-        }
-    }
-    settings
+    assert_eq!(Vec::from_iter(found.keys()), ["Builder::constant", "Builder::generic", "Builder::plain"]);
+    assert_eq!(found["Builder::plain"], " By default, it is off.");
+    assert_eq!(found["Builder::constant"], "");
 }
 
 /// Collects the settings of all `impl` blocks, including those in inline modules.
@@ -76,8 +65,11 @@ fn collect(stream: TokenStream, settings: &mut Settings) {
             [keyword, ..] if *keyword == "impl" => {
                 let builder = declaration.iter().take_while(|word| **word != "where").last().unwrap();
                 if !NOT_BUILDERS.contains(&builder.as_str()) {
-                    let names = items(body).into_iter().filter_map(|(head, _)| setting(builder, &head));
-                    settings.extend(names.map(|name| format!("{builder}::{name}")));
+                    for (head, _) in items(body) {
+                        if let Some(name) = setting(builder, &head).filter(|name| name != "settings") {
+                            settings.insert(format!("{builder}::{name}"), docs(&head));
+                        }
+                    }
                 }
             }
             [.., keyword, _] if *keyword == "mod" => collect(body, settings),
@@ -96,6 +88,20 @@ fn setting(builder: &str, head: &[TokenTree]) -> Option<String> {
     let is_hidden = before.iter().any(|word| word == "[doc(hidden)]");
     let takes_self = ["(self", "(mutself"].iter().any(|start| parameters.starts_with(start));
     (is_public && !is_hidden && takes_self && (returned == "Self" || returned == builder)).then(|| name.clone())
+}
+
+/// Returns the doc comment before a signature, in one line.
+fn docs(head: &[TokenTree]) -> String {
+    let line = |token: &TokenTree| {
+        let TokenTree::Group(attribute) = token else { return None };
+        match Vec::from_iter(attribute.stream()).as_slice() {
+            [TokenTree::Ident(name), _, TokenTree::Literal(text)] if name == "doc" => {
+                Some(text.to_string().trim_matches('"').to_owned())
+            }
+            _ => None,
+        }
+    };
+    head.iter().filter_map(line).collect()
 }
 
 /// Returns the items that end with a block, each as the tokens before the block and its content.
