@@ -67,7 +67,7 @@ impl Keys {
     pub(super) fn warn_of_unknown(&self, name: &str) {
         self.monitor.warn(&format!(
             "the outcome of the idempotency key {name:?} is unknown: check whether its request took effect, and then resolve or \
-             release the key, as the guide to idempotency keys describes"
+             release the key, as \"Unknown outcomes\" in the documentation of the `idempotency` module describes"
         ));
     }
 
