@@ -25,6 +25,18 @@ pub const ITEMS: &[Break] = &[
     allow("Group::expire_tags", &["`Group::expire_tags(tags)`", "`expiring().purge_tags(tags)`"]),
     allow("docs::operations", &["`docs::operations`", "`docs::observability`"]),
     allow("docs::failure_modes", &["`docs::failure_modes`", "`docs::guarantees`"]),
+    allow("docs::choosing", &["`docs::choosing`", "`docs::getting_started`"]),
+    allow("docs::coming_from", &["`docs::coming_from`", "`docs::comparison`"]),
+    allow("docs::configuration", &["`docs::configuration`", "`settings`"]),
+    allow("docs::custom_backends", &["`docs::custom_backends`", "`backend`"]),
+    allow("docs::deployment", &["`docs::deployment`", "`docs::production`"]),
+    allow("docs::http_rules", &["`docs::http_rules`", "`HttpCaching`"]),
+    allow("docs::idempotency", &["`docs::idempotency`", "`docs::locks`"]),
+    allow("docs::performance", &["`docs::performance`", "`benches/README.md`"]),
+    allow("docs::rollout", &["`docs::rollout`", "`middleware`"]),
+    allow("docs::security", &["`docs::security`", "`docs::guarantees`"]),
+    allow("docs::stability", &["`docs::stability`", "`docs::guarantees`"]),
+    allow("docs::streams", &["`docs::streams`", "`middleware`"]),
 ];
 
 /// The fields of settings that are removed.
