@@ -84,9 +84,9 @@ async fn each_cookie_that_causes_bypasses_has_a_line_with_its_count() {
 async fn header_that_causes_bypasses_is_named() {
     for (name, value, guide) in [
         ("l5d-client-id", "s3cret", "keys.md"),
-        ("x-original-url", "/s3cret", "security.md"),
-        ("cache-control", "no-store", "security.md"),
-        ("cache-control", "no-cache", "security.md"),
+        ("x-original-url", "/s3cret", "keys.md"),
+        ("cache-control", "no-store", "keys.md"),
+        ("cache-control", "no-cache", "keys.md"),
     ] {
         for is_limited in [false, true] {
             let configure = |layer: SingleflightLayer| {

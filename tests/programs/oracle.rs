@@ -1,7 +1,7 @@
 //! Judges a history by the same router without layers, and by two laws: the innermost layer decides a read, and a setting on one route
 //! never weakens another. It sees only what clients, middleware and handlers saw.
 //!
-//! Each excuse has a row in `docs/guarantees.md`. None applies to a wrong response or to skipped middleware.
+//! Each excuse is an exception in `docs/guarantees.md`. None applies to a wrong response or to skipped middleware.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The settings file of the guide, as TOML.
+//! The settings file in the documentation of the `settings` module, as TOML.
 
 mod recipe;
 
@@ -6,21 +6,26 @@ use tower_singleflight::Mode;
 
 use self::recipe::{Config, configured};
 
-const GUIDE: &str = include_str!("../../docs/configuration.md");
+/// Returns the module's documentation as Markdown.
+fn guide() -> String {
+    let lines = include_str!("../../src/settings/mod.rs").split_inclusive('\n');
+    lines.filter_map(|line| line.strip_prefix("//! ").or_else(|| line.strip_prefix("//!"))).collect()
+}
 
-fn file_of_the_guide() -> &'static str {
-    let (_, rest) = GUIDE.split_once("```toml\n").unwrap();
-    rest.split_once("```").unwrap().0
+fn file_of_the_guide() -> String {
+    let guide = guide();
+    let (_, rest) = guide.split_once("```toml\n").unwrap();
+    rest.split_once("```").unwrap().0.to_owned()
 }
 
 #[test]
 fn guide_has_the_recipe() {
-    assert!(GUIDE.contains(include_str!("settings/recipe.rs")), "copy settings/recipe.rs into docs/configuration.md");
+    assert!(guide().contains(include_str!("settings/recipe.rs")), "copy settings/recipe.rs into src/settings/mod.rs");
 }
 
 #[test]
 fn file_of_the_guide_is_read() {
-    let config: Config = toml::from_str(file_of_the_guide()).unwrap();
+    let config: Config = toml::from_str(&file_of_the_guide()).unwrap();
     let (layer, _) = configured(&config).unwrap();
     assert_eq!(layer.handle().current_mode(), Mode::Shadow);
     assert!(format!("{layer:?}").contains("ttl: 90s"), "{layer:?}");

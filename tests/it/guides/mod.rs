@@ -1,4 +1,4 @@
-//! The code with which the guides open. Each module is the first code block of the guide with its name.
+//! The code with which the guides open. Each module is the first code block of a guide, or of a section on its topic.
 
 mod caching;
 mod database;
@@ -39,25 +39,38 @@ fn first_block(guide: &str) -> &str {
     guide.split("```").nth(1).unwrap().split_once('\n').unwrap().1
 }
 
+/// Returns the documentation of a module as Markdown.
+fn module_docs(source: &str) -> String {
+    let lines = source.split_inclusive('\n');
+    lines.filter_map(|line| line.strip_prefix("//! ").or_else(|| line.strip_prefix("//!"))).collect()
+}
+
+/// Returns the rest of a guide, from this heading on.
+fn section<'a>(guide: &'a str, heading: &str) -> &'a str {
+    &guide[guide.find(&format!("\n{heading}\n")).expect(heading) + 1..]
+}
+
 /// Fails if users would copy other code than the tests run.
 #[test]
 fn guides_open_with_their_recipes() {
     let (_, metrics) = include_str!("../../../examples/axum/metrics.rs").split_once("\n\n").unwrap();
+    let middleware = module_docs(include_str!("../../../src/middleware/mod.rs"));
     for (guide, recipe) in [
         (include_str!("../../../docs/caching.md"), include_str!("caching.rs")),
         (include_str!("../../../docs/database.md"), include_str!("database.rs")),
-        (include_str!("../../../docs/idempotency.md"), include_str!("idempotency.rs")),
+        (section(include_str!("../../../docs/locks.md"), "## Idempotency keys"), include_str!("idempotency.rs")),
         (include_str!("../../../docs/invalidation.md"), include_str!("invalidation.rs")),
         (include_str!("../../../docs/keys.md"), include_str!("keys.rs")),
         (include_str!("../../../docs/observability.md"), metrics),
         (include_str!("../../../docs/redis.md"), include_str!("redis.rs")),
-        (include_str!("../../../docs/rollout.md"), include_str!("rollout.rs")),
-        (include_str!("../../../docs/streams.md"), include_str!("streams.rs")),
+        (section(&middleware, "# Shadow mode"), include_str!("rollout.rs")),
+        (section(&middleware, "# Large and streamed responses"), include_str!("streams.rs")),
     ] {
         assert_eq!(first_block(guide), recipe, "copy the recipe into the guide {:?}", guide.lines().next());
     }
 
-    let call = first_block(include_str!("../../../docs/custom-backends.md")).lines().last().unwrap();
+    let backend = module_docs(include_str!("../../../src/backend/mod.rs"));
+    let call = first_block(section(&backend, "# Custom backends")).lines().last().unwrap();
     assert!(include_str!("../../compat/frozen/backend/main.rs").lines().any(|line| line == call), "{call}");
 }
 

@@ -200,7 +200,7 @@ async fn response_is_shared_on_the_same_route() {
     assert!(shares([ROUTE, "/{*rest}"].map(|route| (layer(&memory).outgoing(), route, URI))).await);
 }
 
-/// The recipe of `docs/deployment.md`. Fails if a build with only `POST` on a path serves the protected `GET` of another build despite the
+/// The recipe of `docs/production.md`. Fails if a build with only `POST` on a path serves the protected `GET` of another build despite the
 /// key part, if a copy from before that part outlasts the purge, or if the part hides a page from the other build's writes.
 #[tokio::test(start_paused = true)]
 async fn key_part_keeps_a_protected_page_from_a_build_with_only_post() {

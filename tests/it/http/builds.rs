@@ -1,4 +1,4 @@
-//! The recipe for rolling deploys in `docs/deployment.md`.
+//! The recipe for rolling deploys in `docs/production.md`.
 
 use axum::{Router, routing::get as on_get};
 use http::{HeaderMap, StatusCode};

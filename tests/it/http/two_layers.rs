@@ -396,10 +396,10 @@ async fn page_request_that_claims_to_be_a_grpc_call_is_handled_as_others() {
     }
 }
 
-/// Fails if the guide to security does not name a header with which a client skips a cached response.
+/// Fails if the guide to keys does not name a header with which a client skips a cached response.
 #[tokio::test(start_paused = true)]
 async fn guide_names_the_headers_that_skip_the_cache() {
-    let (_, guide) = include_str!("../../../docs/security.md").split_once("## Headers that skip the cache").unwrap();
+    let (_, guide) = include_str!("../../../docs/keys.md").split_once("## Headers that skip the cache").unwrap();
     let guide = guide.split("\n## ").next().unwrap().to_lowercase();
     let echo = async |headers: HeaderMap| {
         headers.get("singleflight-fence").map_or(Vec::new(), |fence| fence.as_bytes().to_vec())

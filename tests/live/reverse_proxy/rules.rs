@@ -148,10 +148,10 @@ async fn options_are_off_by_default() {
     check(include_str!("rules/without_options.txt"), 2, "--policy=origin").await;
 }
 
-/// Fails if a rule cites no RFC, or a chapter that the summary in the guide leaves out.
+/// Fails if a rule cites no RFC, or a chapter that the summary in README.md leaves out.
 #[test]
-fn guide_covers_the_chapter_of_each_rule() {
-    let (_, summary) = include_str!("../../../docs/http-rules.md").split_once("| RFC | rules |").unwrap();
+fn readme_covers_the_chapter_of_each_rule() {
+    let (_, summary) = include_str!("README.md").split_once("| RFC | rules |").unwrap();
     let (summary, _) = summary.split_once("\n\n").unwrap();
     for head in RULES.lines().filter(|line| line.starts_with("rule ")) {
         let (_, sections) = head.split_once(" | RFC ").expect(head);

@@ -74,7 +74,7 @@ async fn visit(attack: &'static str, attackers: usize) -> Report {
 async fn attackers_have_a_bounded_effect_on_others() {
     for attack in ["500", "no-store", "panic"] {
         let mut reports = Vec::new();
-        // More than one attacker is for docs/performance.md.
+        // More than one attacker is for the table in README.md.
         for attackers in [0, 1, 3, 10, 100] {
             let report = visit(attack, attackers).await;
             println!("{attackers:3} attackers, {attack:8} {report}");

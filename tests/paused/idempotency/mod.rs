@@ -156,7 +156,7 @@ impl Answer {
         assert_eq!(problem["type"], format!("urn:tower-singleflight:idempotency:{name}"));
         assert_eq!(problem["status"], status);
         assert_eq!(problem["error"]["code"], name, "stripe-node takes a body without this member for a success");
-        assert!(self.headers["link"].to_str().unwrap().contains("/docs/idempotency/"));
+        assert!(self.headers["link"].to_str().unwrap().contains("/middleware/idempotency/index.html>"));
         assert_eq!(self.headers.contains_key("retry-after"), matches!(status, 409 | 503));
     }
 }

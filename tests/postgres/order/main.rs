@@ -1,4 +1,4 @@
-//! The order of layers in `docs/getting-started.md`, with the real `axum-sqlx-tx`, on two replicas under stress.
+//! The order of layers in `docs/layers.md`, with the real `axum-sqlx-tx`, on two replicas under stress.
 
 mod begins;
 mod shop;
@@ -23,8 +23,8 @@ const KEYS: [Option<usize>; 4] = [Some(1), Some(2), Some(3), Some(4)];
 #[test]
 fn guide_has_the_recipe() {
     let (_, recipe) = include_str!("recipe.rs").split_once("\n\n").unwrap();
-    let guide = include_str!("../../../docs/getting-started.md");
-    assert!(guide.contains(&format!("```rust,ignore\n{recipe}```")), "copy recipe.rs into docs/getting-started.md");
+    let guide = include_str!("../../../docs/layers.md");
+    assert!(guide.contains(&format!("```rust,ignore\n{recipe}```")), "copy recipe.rs into docs/layers.md");
 }
 
 /// Fails if the cache answers before the login, or gives one user the page of another.

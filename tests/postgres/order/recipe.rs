@@ -1,4 +1,4 @@
-//! The order of layers in `docs/getting-started.md`.
+//! The order of layers in `docs/layers.md`.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ fn guides_show_the_recipes() {
     for (guide, recipe) in [
         (include_str!("../../../../docs/database.md"), include_str!("long_polls.rs")),
         (include_str!("../../../../docs/database.md"), include_str!("shedding.rs")),
-        (include_str!("../../../../docs/getting-started.md"), include_str!("shed_status.rs")),
+        (include_str!("../../../../docs/layers.md"), include_str!("shed_status.rs")),
         (include_str!("../../../../docs/keys.md"), include_str!("mutations.rs")),
         (include_str!("../../../../docs/invalidation.md"), CDN_HEADER),
     ] {
