@@ -15,7 +15,7 @@ use crate::{
     middleware::{
         body::reply_body::Reply,
         context::Context,
-        request::{conditions::RequestConditions, nesting::ancestor_flights},
+        request::{conditions::RequestConditions, gateway::ancestor_flights},
         response::stored::StoredResponse,
         warm_up::request::WarmUpRequest,
     },

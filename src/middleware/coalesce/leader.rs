@@ -40,10 +40,7 @@ use crate::{
         diagnostics::{CallResult, Purpose},
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
         outcome::{BypassReason, Outcome, insert_outcome},
-        request::{
-            nesting::{OuterFlight, add_flight},
-            target::original,
-        },
+        request::{gateway::add_flight, nesting::OuterFlight, target::original},
         response::{
             body_check::{Verdict, accept_decodable},
             cache_status::Forwarded,

@@ -17,7 +17,7 @@ use crate::{
         context::Context,
         inner::ReplyResult,
         outcome::BypassReason,
-        request::{conditions::RequestConditions, nesting::ancestor_flights},
+        request::{conditions::RequestConditions, gateway::ancestor_flights},
         response::stored::StoredResponse,
     },
     semantics::{

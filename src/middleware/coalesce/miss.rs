@@ -33,7 +33,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome, insert_outcome},
-        request::{conditions::RequestConditions, nesting::ancestor_flights},
+        request::{conditions::RequestConditions, gateway::ancestor_flights},
         response::{cache_status::Forwarded, stored::StoredResponse},
         warm_up::request::WarmUpRequest,
     },

@@ -4,6 +4,7 @@ pub(super) mod body_key;
 pub(super) mod classify;
 pub(super) mod conditions;
 pub(super) mod effect;
+pub(super) mod gateway;
 pub(super) mod grpc_key;
 pub(super) mod grpc_message;
 pub(super) mod header_kind;

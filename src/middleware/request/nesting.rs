@@ -1,12 +1,8 @@
 //! Requests that reach a layer after they have passed another one.
 //!
-//! **Two layers on one path.** The outer one gives way, so that the settings of the inner one decide. If it already leads a flight for
+//! The outer one gives way, so that the settings of the inner one decide. If it already leads a flight for
 //! the request, it ends that flight without a result, and the client of the leader continues the same request. Every layer notes itself
 //! in each request that it sends on, which tells the inner one its depth. See `docs/internals/nesting.md`.
-//!
-//! **A gateway and its service.** If both layers have the same name and see the same URI, the service would wait for the flight of the
-//! gateway, which waits for the service. So the request of each leader has a header with the fence of its flight, and a part of the
-//! key's hash.
 
 use std::{
     mem,
@@ -17,19 +13,18 @@ use std::{
     },
 };
 
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, request::Parts};
+use http::{Extensions, Method, request::Parts};
 use tokio::sync::SetOnce;
 
 use super::{
     effect::Effect,
+    gateway::{count_fences, truncate_fences},
     identity::Partitioning,
     position::{Destination, Position},
     sent_headers::SentHeaders,
 };
 use crate::{
-    backend::Fence,
-    engine::{Ancestors, HeldPermit},
-    key::Key,
+    engine::HeldPermit,
     monitor::{Claim, IS_COUNTING, IS_ENABLED, MonitoredExecution},
     sync::lock,
 };
@@ -92,7 +87,7 @@ pub(crate) fn widens_inherited_method(head: &Parts, layer: &Position) -> bool {
 #[derive(Debug)]
 struct Delegation {
     is_grpc: bool,
-    /// The lines of [`FENCE`] that the request had before the outer layer added its own.
+    /// The [fences](super::gateway) that the request had before the outer layer added its own.
     earlier_fences: usize,
     /// An inner layer has received the request. Several copies of a request can arrive there concurrently.
     requested: SetOnce<()>,
@@ -114,7 +109,7 @@ impl OuterFlight {
         }))
     }
 
-    /// Marks a request that leads a flight, before [`add_flight`] adds its fence.
+    /// Marks a request that leads a flight, before it receives the fence of that flight.
     pub(crate) fn start(head: &mut Parts, layer: &Arc<Position>) -> Self {
         let flight = Self::new(head, layer);
         OuterLayers::add(&mut head.extensions, layer, Some(Arc::clone(&flight.0)));
@@ -277,82 +272,4 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     Arrival::Wait(Box::pin(async move {
         delegation.granted.wait().await;
     }))
-}
-
-/// The fences of the flights that wait for a request, each in its own line.
-static FENCE: HeaderName = HeaderName::from_static("singleflight-fence");
-
-/// Adds a flight to the headers of its leader.
-pub(crate) fn add_flight(headers: &mut HeaderMap, key: &Key, fence: Fence) {
-    let value = HeaderValue::try_from(format!("{}-{:016x}", fence.0, short_hash(key)));
-    headers.append(&FENCE, value.expect("digits are visible ASCII"));
-}
-
-fn count_fences(headers: &HeaderMap) -> usize {
-    headers.iter().filter(|(name, _)| **name == FENCE).count()
-}
-
-fn truncate_fences(headers: &mut HeaderMap, count: usize) {
-    if count_fences(headers) > count {
-        let kept: Vec<_> = headers.get_all(&FENCE).iter().take(count).cloned().collect();
-        headers.remove(&FENCE);
-        headers.extend(kept.into_iter().map(|line| (FENCE.clone(), line)));
-    }
-}
-
-/// Returns the last flights for `key` and its variants that wait for a request with these headers.
-pub(crate) fn ancestor_flights(headers: &HeaderMap, key: &Key) -> Ancestors {
-    let mut fences = Ancestors::default();
-    // Most requests have few headers, and no such one. A look-up would compute a hash.
-    if !headers.keys().any(|name| *name == FENCE) {
-        return fences;
-    }
-    let hash = format!("{:016x}", short_hash(key));
-    let numbers = headers.get_all(&FENCE).iter().rev().filter_map(|line| Some(line.to_str().ok()?.rsplit(',')));
-    let of_key = |flight: &str| flight.trim().split_once('-').filter(|(_, key)| *key == hash)?.0.parse().ok();
-    let parsed = numbers.flatten().filter_map(of_key);
-    for (place, fence) in fences.iter_mut().zip(parsed) {
-        *place = Fence(fence);
-    }
-    fences
-}
-
-/// Returns the first half of the digest as a number, which is formatted many times faster than its bytes.
-fn short_hash(key: &Key) -> u64 {
-    (u128::from_be_bytes(key.primary_digest().0) >> 64) as u64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Fails if the header changes, so that the other replicas of a rolling deploy would not recognize it.
-    #[test]
-    fn header_contains_first_digits_of_digest() {
-        for part in 0..=u8::MAX {
-            let key = Key::builder("test").part([part]).finish();
-            let mut headers = HeaderMap::new();
-            add_flight(&mut headers, &key, Fence(7));
-            assert_eq!(headers[&FENCE], format!("7-{:.16}", key.digest().to_string()));
-        }
-    }
-
-    #[test]
-    fn last_flights_of_a_key_are_found() {
-        let [key, other] = ["a", "b"].map(|part| Key::builder("test").part(part).finish());
-        let mut headers = HeaderMap::new();
-        assert_eq!(ancestor_flights(&headers, &key), [Fence::NONE; 4]);
-        headers.append(&FENCE, HeaderValue::from_static("no number, 7"));
-        for fence in 1..4 {
-            add_flight(&mut headers, &key, Fence(fence));
-            add_flight(&mut headers, &other, Fence(fence + 100));
-        }
-        // A proxy may combine lines.
-        let lines: Vec<_> = headers.get_all(&FENCE).iter().map(|line| line.to_str().unwrap()).collect();
-        let combined = lines.join(", ");
-        headers.insert(&FENCE, HeaderValue::from_str(&combined).unwrap());
-        add_flight(&mut headers, &key.variant("de"), Fence(4));
-        assert_eq!(ancestor_flights(&headers, &key), [4, 3, 2, 1].map(Fence));
-        assert_eq!(ancestor_flights(&headers, &other.variant("da")), [103, 102, 101, 0].map(Fence));
-    }
 }
