@@ -4,14 +4,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 
 use crate::{
     backend::{BackendError, Tags},
+    engine::WorkResult,
     key::Key,
     middleware::{
         context::Context,
         request::places::{NOTE_INTERVAL, Place},
+        response::stored::StoredResponse,
     },
 };
 
@@ -54,10 +56,22 @@ async fn best_place(context: &Context, base: &Key, headers: &HeaderMap, current:
     Ok(place)
 }
 
-/// Tells the fleet which audience has had a result under `key` that it could not share. The backend only counts such results.
+/// Tells the fleet which audience has had a `result` under `key`, if it could not be shared. The backend only counts such results.
 ///
 /// A single one does no harm, and most keys have no second. But a refusal is likely to be repeated on another replica immediately.
-pub(super) fn note_unshared(context: &Context, key: &Key, is_refusal: bool) {
+pub(super) fn note_unshared(
+    context: &Context,
+    key: &Key,
+    result: &WorkResult<StoredResponse>,
+    status: Option<StatusCode>,
+) {
+    let is_refusal = match result {
+        // A gRPC refusal has the status 200.
+        WorkResult::Uncacheable { .. } => !status.is_some_and(|status| status.is_success()) || context.config.is_grpc(),
+        WorkResult::Failed(_) if status.is_some_and(|status| status.is_client_error()) => false,
+        _ => return,
+    };
+
     let position = context.position();
     if position.places.is_note_due(key, || is_refusal && position.is_refusal_note_due(key)) {
         let name = context.access(key).name();

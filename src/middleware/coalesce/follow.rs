@@ -195,11 +195,7 @@ async fn rerun(
     };
     let mut response = match own {
         LeaderAnswer::Response(response) => response.ok()?.response,
-        LeaderAnswer::Delegated(flight, response) => {
-            // The inner layer continues as soon as this flight has ended.
-            drop(flight);
-            response.await.ok()?
-        }
+        LeaderAnswer::Delegated(sent) => sent.response().await.ok()?,
     };
     response.body_mut().set_waiter(waiter);
     Some(response)

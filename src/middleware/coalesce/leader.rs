@@ -13,10 +13,10 @@ use tokio::{sync::oneshot, time::Instant};
 use super::{
     audiences::note_unshared,
     broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
+    delegate::send_as_leader,
     ranges::part_index::PartRequest,
     respond::{limit_downstream, replay},
     revalidate::{Revalidation, renewed_head, send_conditional, with_own_headers},
-    scout::{confirm, end_scouting},
     sharing::{Decision, Occasion, SharedHead, Sharing, Unshared},
     storing::{Draft, Storing},
     submission::{LeaderAnswer, LeaderResponse, SubmittedRequest},
@@ -39,8 +39,8 @@ use crate::{
         },
         diagnostics::{CallResult, Purpose},
         inner::{AnyError, InnerRequest, InnerResponse, InnerResult},
-        outcome::{BypassReason, Outcome, insert_outcome},
-        request::{gateway::add_flight, nesting::OuterFlight, target::original},
+        outcome::{Outcome, insert_outcome},
+        request::target::original,
         response::{
             body_check::{Verdict, accept_decodable},
             cache_status::Forwarded,
@@ -167,47 +167,37 @@ impl Leader<'_> {
         let diagnostics = self.context.diagnostics();
         let seen = diagnostics.on_call(&mut request.head, Purpose::Lead);
 
-        let position = self.context.position();
-        let destination = position.destination(&request.head, self.key);
-        let flight = OuterFlight::start(&mut request.head, position);
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
         let start = LeaderStart::new(config, start, &request.head, self.submitted);
 
-        let mut response: InnerResponse = match cached.as_ref().and_then(Revalidation::asked_about) {
-            Some(stored) => Box::pin(send_conditional(request, stored.clone())),
+        // The store may still grant a lease to a flight that runs without coordination.
+        let fence = start.fence.or(start.uncoordinated.map(|_| UNKNOWN_FLIGHT));
+        let send = |request: Box<InnerRequest>| match cached.as_ref().and_then(Revalidation::asked_about) {
+            Some(stored) => Box::pin(send_conditional(request, stored.clone())) as InnerResponse,
             None => request.send(),
         };
-        let (result, used) = UsedTags::of(pin!(flight.run(&mut response, position, &destination))).await;
-        let Some(result) = result else {
-            if flight.has_reached_inner_layer() {
-                confirm(self.context, &destination);
+        let (sent, used) = UsedTags::of(pin!(send_as_leader(self.context, self.key, fence, request, send))).await;
+        let result = match sent {
+            Ok(result) => result,
+            Err(mut delegated) => {
+                delegated.cached = cached.map(|cached| Box::new(replay(config, cached.stored().clone(), None)));
+                client.send(LeaderAnswer::Delegated(delegated));
+                return WorkResult::Delegated;
             }
-            return self.delegate(flight, response, cached, client);
         };
-        // The body may still call inner layers, which must not end this flight any more.
-        drop(flight);
 
         let answered = result.as_ref().ok();
         answered.inspect(|response| diagnostics.on_execution(&seen, CallResult::Answered(response.extensions())));
-        // After any other status, the result may be a response of an earlier execution.
-        let is_new = answered.is_some_and(|response| response.status().is_success());
-        let is_client_error = answered.is_some_and(|response| response.status().is_client_error());
-        if is_new {
-            end_scouting(self.context, &destination);
-        }
+        let status = answered.map(Response::status);
 
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
-        match result {
-            // A gRPC refusal has the status 200.
-            WorkResult::Uncacheable { .. } => note_unshared(self.context, self.key, !is_new || self.is_grpc()),
-            WorkResult::Failed(_) if is_client_error => note_unshared(self.context, self.key, false),
-            _ => {}
-        }
+        note_unshared(self.context, self.key, &result, status);
+        // After any other status, the result may be a response of an earlier execution.
         if let WorkResult::Value { value, fresh, stale, .. } = &result
             && !fresh.saturating_add(*stale).is_zero()
-            && is_new
+            && status.is_some_and(|status| status.is_success())
         {
             diagnostics.on_execution(&seen, CallResult::Stored { tags: value.tags(), used: &used });
         }
@@ -222,7 +212,7 @@ impl Leader<'_> {
         Revalidation::new(stored, self.context, self.key, self.sharing.headers)
     }
 
-    /// Adds what the inner service needs: the validators of the cached response, the outcome, and the fence of the flight.
+    /// Adds what the inner service needs: the validators of the cached response, and the outcome.
     fn prepare_request(
         &self,
         head: &mut request::Parts,
@@ -245,38 +235,9 @@ impl Leader<'_> {
         if let Some(recent_write) = start.recent_write {
             head.extensions.insert(recent_write);
         }
-        match (start.fence, start.uncoordinated) {
-            (Some(fence), _) => add_flight(&mut head.headers, self.key, fence),
-            // The store may still grant a lease to this flight.
-            (None, Some(_)) => add_flight(&mut head.headers, self.key, UNKNOWN_FLIGHT),
-            (None, None) => {}
-        }
         if let Some(trace) = &start.trace {
             trace.set_header(|| Some(self.sharing.headers.get("traceparent")?.as_bytes()));
         }
-    }
-
-    /// Ends the flight without a result, because an inner layer decides. Its client continues to wait for `response`.
-    fn delegate(
-        &self,
-        flight: OuterFlight,
-        response: InnerResponse,
-        cached: Option<Revalidation>,
-        client: OwnClient,
-    ) -> WorkResult<StoredResponse> {
-        let cached = cached.map(|cached| replay(&self.context.config, cached.stored().clone(), None));
-        let response = Box::pin(async move {
-            let mut response = response.await?;
-            // Middleware may have answered before the inner layer.
-            response.extensions_mut().get_or_insert(Outcome::Bypassed(BypassReason::Nested));
-            Ok(match cached {
-                // The condition is that of this layer, and not of the client.
-                Some(cached) if response.status() == StatusCode::NOT_MODIFIED => cached,
-                _ => response.map(ReplyBody::untouched),
-            })
-        });
-        client.send(LeaderAnswer::Delegated(flight, response));
-        WorkResult::Delegated
     }
 
     /// Handles what the inner service has returned: a failure, a 304, or a new response.

@@ -8,20 +8,20 @@ use std::{
     time::Duration,
 };
 
-use http::HeaderMap;
 use pin_project::pin_project;
 use tokio::time::sleep;
 
 use super::{
+    delegate::Handover,
     lookup::{CacheLookup, find},
     respond::stored_to_response,
-    scout::{Pass, until_passed_on},
-    submission::SubmittedRequest,
+    scout::until_passed_on,
+    submission::{Submission, SubmittedRequest},
 };
 use crate::{
     backend::Use,
     key::Key,
-    middleware::{body::reply_body::Reply, context::Context, inner::InnerRequest},
+    middleware::{body::reply_body::Reply, context::Context},
 };
 
 /// The time that a request spends in the queue first. The newest and the most wanted work starts by then, which keeps hot pages fresh.
@@ -32,18 +32,32 @@ pub(super) enum Exit {
     /// A standing queue may never serve it, so a copy within `stale_if_error` is the better answer.
     Copy(Box<Reply>),
     /// An inner layer decides about it, and may have a hit.
-    InnerLayer(Box<InnerRequest>, Pass),
+    InnerLayer(Handover),
 }
 
 /// May never complete.
-type PendingExit<'a> = Pin<Box<dyn Future<Output = Exit> + Send + 'a>>;
+pub(super) type PendingExit<'a> = Pin<Box<dyn Future<Output = Exit> + Send + 'a>>;
 
-/// Returns `None` if the layer has no queue or no such copies. `variant` is the key of the flight, and `base` that of the URI.
-pub(super) fn copy_instead_of_queue<'a>(
+/// Returns the first exit that opens for a request, or `None` if its layer has none. `base` is the key of its URI.
+pub(super) fn exit<'a>(context: &'a Arc<Context>, base: &Key, submission: &Submission) -> Option<PendingExit<'a>> {
+    let copy = copy_instead_of_queue(context, base, submission);
+    match (copy, inner_layer_instead_of_queue(context, base, &submission.request)) {
+        (Some(copy), Some(inner_layer)) => Some(Box::pin(async move {
+            tokio::select! {
+                biased;
+                exit = copy => exit,
+                exit = inner_layer => exit,
+            }
+        })),
+        (copy, inner_layer) => copy.or(inner_layer),
+    }
+}
+
+/// Returns `None` if the layer has no queue or no such copies.
+fn copy_instead_of_queue<'a>(
     context: &'a Arc<Context>,
     base: &Key,
-    variant: &Key,
-    headers: &HeaderMap,
+    submission: &Submission,
 ) -> Option<PendingExit<'a>> {
     let config = &context.config;
     let limiter = config.limiter.as_ref()?;
@@ -52,8 +66,8 @@ pub(super) fn copy_instead_of_queue<'a>(
     }
 
     let base = base.clone();
-    let variant = variant.clone();
-    let headers = headers.clone();
+    let variant = submission.key.clone();
+    let headers = submission.request.inspect(|head| head.headers.clone())?;
     Some(Box::pin(async move {
         sleep(PATIENCE).await;
         while !(limiter.is_overloaded() && context.engine.is_waiting(&variant)) {
@@ -70,8 +84,8 @@ pub(super) fn copy_instead_of_queue<'a>(
     }))
 }
 
-/// Returns `None` unless the layer sends [scouts](super::scout). `base` is the key of the request's URI.
-pub(super) fn inner_layer_instead_of_queue<'a>(
+/// Returns `None` unless the layer sends [scouts](super::scout).
+fn inner_layer_instead_of_queue<'a>(
     context: &'a Context,
     base: &Key,
     request: &Arc<SubmittedRequest>,
@@ -85,23 +99,14 @@ pub(super) fn inner_layer_instead_of_queue<'a>(
     Some(Box::pin(async move {
         let pass = until_passed_on(context, &destination).await;
         match request.reclaim() {
-            Some(request) => Exit::InnerLayer(request, pass),
+            Some(request) => Exit::InnerLayer(Handover::Queued(request, pass)),
             None => pending().await,
         }
     }))
 }
 
-/// Returns the `answer` of a flight, or one of the `exits` as an error if that comes first.
-pub(super) fn or_exit<F>(answer: F, exits: [Option<PendingExit<'_>>; 2]) -> OrExit<'_, F> {
-    let exit = exits.into_iter().flatten().reduce(|first, second| {
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                exit = first => exit,
-                exit = second => exit,
-            }
-        })
-    });
+/// Returns the `answer` of a flight, or the `exit` as an error if that comes first.
+pub(super) fn or_exit<F>(answer: F, exit: Option<PendingExit<'_>>) -> OrExit<'_, F> {
     OrExit { answer, exit }
 }
 

@@ -9,14 +9,14 @@ use std::{
 use http::{HeaderMap, Method, request::Parts};
 use tokio::sync::oneshot;
 
+use super::delegate::Delegated;
 use crate::{
-    engine::Call,
+    engine::{Call, WaiterHandle},
     key::Key,
     middleware::{
         body::reply_body::Reply,
-        inner::{AnyError, InnerRequest, PendingReply},
+        inner::{AnyError, InnerRequest},
         outcome::Outcome,
-        request::nesting::OuterFlight,
         response::{access::Access, cache_status::Forwarded, stored::StoredResponse},
     },
     sync::lock,
@@ -24,6 +24,8 @@ use crate::{
 
 /// What a caller keeps while its request is in a flight.
 pub(super) struct Submission {
+    /// Its place in the flight, once that has answered. The request's own work continues as long as it is kept.
+    pub(super) waiter: Option<WaiterHandle<StoredResponse>>,
     /// The variant whose flight this is.
     pub(super) key: Key,
     pub(super) call: Call,
@@ -36,8 +38,8 @@ pub(super) struct Submission {
 pub(super) enum LeaderAnswer {
     /// Boxed, because the channel of every waiting request has room for it.
     Response(Result<Box<LeaderResponse>, AnyError>),
-    /// An inner layer handles the request, which continues when the flight has ended.
-    Delegated(OuterFlight, PendingReply<'static>),
+    /// An inner layer handles the request.
+    Delegated(Delegated),
 }
 
 /// The response for the client of the leader.

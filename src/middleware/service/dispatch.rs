@@ -15,10 +15,13 @@ use crate::{
         coalesce::{
             bypass::{call_alone, call_with_permit},
             hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
-            miss::Miss,
+            miss::{Miss, answer_miss, warm_up::warm},
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
-            verify::verifier::{Chosen, choose},
+            verify::{
+                answer_and_verify,
+                verifier::{Chosen, choose},
+            },
         },
         config::rules::tag_route,
         context::Context,
@@ -28,6 +31,7 @@ use crate::{
         request::target::original,
         response::stored::StoredResponse,
         route::Route,
+        warm_up::request::WarmUpRequest,
         writes::change::change,
     },
     monitor::MonitoredRequest,
@@ -148,7 +152,8 @@ fn answer_late<'a>(
 
 /// Continues a request whose read of this variant has missed after all.
 fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> PendingReply<'_> {
-    Box::pin(async move { miss.try_variants(Some(read)).await })
+    miss.first_read = Some(read);
+    Box::pin(async move { answer_miss(&mut miss).await })
 }
 
 /// Does the work for rules that hits are spared, and returns the key with all its tags.
@@ -168,12 +173,15 @@ async fn follow_route(
     match route {
         Route::Coalesce(key, conditions) => {
             let key = prepare_miss(context, &request.head, key);
-            let uses_parts = may_use_parts(context, &key, &conditions, &request.head);
             let mut miss = Miss::new(context, key, conditions, request, started, monitored);
-            match chosen {
-                Some(chosen) => Box::pin(answer_chosen(&mut miss, chosen, uses_parts)).await,
-                None if uses_parts => Box::pin(answer_with_parts(&mut miss)).await,
-                None => miss.answer().await,
+            if let Some(chosen) = chosen {
+                Box::pin(answer_and_verify(&mut miss, chosen)).await
+            } else if let Some(mark) = WarmUpRequest::of(&miss.head().extensions) {
+                Box::pin(warm(&mut miss, mark)).await
+            } else if may_use_parts(&miss) {
+                Box::pin(answer_with_parts(&mut miss)).await
+            } else {
+                answer_miss(&mut miss).await
             }
         }
         Route::Write(is_rejection) => {
@@ -190,17 +198,6 @@ async fn follow_route(
         }
         Route::NotCached => Ok(not_cached()),
     }
-}
-
-/// Answers a request that `verify` has chosen like any other, and then has it checked if that was a hit.
-async fn answer_chosen(miss: &mut Miss<'_>, chosen: Chosen, uses_parts: bool) -> ReplyResult {
-    let response = match miss.local_hit_for_verify() {
-        Some(hit) => hit,
-        None if uses_parts => answer_with_parts(miss).await?,
-        None => miss.answer().await?,
-    };
-    miss.verify(chosen, &response);
-    Ok(response)
 }
 
 /// Counts a request by the outcome of its response, and removes the headers that are not for its client.

@@ -10,7 +10,7 @@ use http_body::Body;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    engine::{Call, CallKind, Options, Work, WorkResult},
+    engine::{Call, CallKind, Work, WorkResult},
     middleware::{
         body::reply_body::Reply,
         config::Config,
@@ -60,12 +60,13 @@ impl WarmUpRequest {
 
     /// Lets the request wait until its response is stored. It does not run if that is not possible, or if it would only refresh a
     /// stale response: all of these would be refreshed at once.
-    pub(crate) fn restrict(work: Work<StoredResponse>, call: Call) -> (Work<StoredResponse>, Call) {
-        let work: Work<StoredResponse> = Box::new(|start| match start.refreshes {
+    pub(crate) fn restrict(work: Work<StoredResponse>, call: &mut Call) -> Work<StoredResponse> {
+        call.kind = CallKind::WarmUp;
+        call.options.wait_timeout = None;
+        Box::new(|start| match start.refreshes {
             true => Box::pin(async { WorkResult::Declined }),
             false => work(start),
-        });
-        (work, Call { kind: CallKind::WarmUp, options: Options { wait_timeout: None, ..call.options }, ..call })
+        })
     }
 
     /// Waits if the store did not answer. Returns whether the request should try again.

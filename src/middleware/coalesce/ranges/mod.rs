@@ -3,12 +3,14 @@
 mod combination;
 pub(crate) mod part_index;
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use http::{
     HeaderMap, Method, StatusCode,
     header::{IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, RANGE},
-    request::Parts,
 };
 
 use self::{
@@ -17,7 +19,7 @@ use self::{
 };
 use super::{
     lookup::{CacheLookup, Standby, find, find_stored, from_get},
-    miss::Miss,
+    miss::{Miss, answer_miss, detour::bypass},
     respond::{bad_gateway, not_modified_if_matches, with_outcome},
 };
 use crate::{
@@ -29,7 +31,6 @@ use crate::{
         inner::ReplyResult,
         outcome::{BypassReason, Outcome},
         request::conditions::RequestConditions,
-        warm_up::request::WarmUpRequest,
     },
     semantics::{
         cache_control::RequestDirectives,
@@ -48,7 +49,9 @@ enum RangePlan {
 }
 
 /// Returns whether cached parts may answer a request.
-pub(crate) fn may_use_parts(context: &Context, base: &Key, conditions: &RequestConditions, head: &Parts) -> bool {
+pub(crate) fn may_use_parts(miss: &Miss<'_>) -> bool {
+    let Miss { context, key: base, conditions, .. } = miss;
+    let head = miss.head();
     let has_use = || match conditions.removed() {
         Some(removed) if conditions.has_range() => single_range(&removed.headers, u64::MAX).is_some(),
         _ => !context.engine.is_known_fresh(&context.variant_of(base, &head.headers)),
@@ -59,10 +62,9 @@ pub(crate) fn may_use_parts(context: &Context, base: &Key, conditions: &RequestC
         && !conditions.only_if_cached
         && context.config.cache.request_directives(&head.headers) == RequestDirectives::default()
         && !context.position().has_inner_layer(head, base)
-        && WarmUpRequest::of(&head.extensions).is_none()
 }
 
-/// Like [`Miss::answer`], with cached parts.
+/// Like [`answer_miss`], with cached parts.
 pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
     let context = miss.context;
     let base = miss.key.clone();
@@ -75,7 +77,7 @@ pub(crate) async fn answer_with_parts(miss: &mut Miss<'_>) -> ReplyResult {
             return Ok(response);
         }
         if is_cached {
-            return miss.bypass(BypassReason::Range).await;
+            return bypass(miss, BypassReason::Range).await;
         }
     }
 
@@ -96,13 +98,13 @@ async fn combine_parts(miss: &mut Miss<'_>, base: &Key, has_stale: bool) -> Repl
         RangePlan::Fetch(range, cached) => {
             let id = PartId::new(&range, listed.generation);
             let completes = cached.as_ref().map(|cached| cached.headers.clone());
-            miss.ask_for_part(range, PartRequest { base: base.clone(), id, completes });
+            ask_for_part(miss, range, PartRequest { base: base.clone(), id, completes });
             cached
         }
     };
 
     let headers = (!listed.parts.is_empty()).then(|| miss.head().headers.clone());
-    let response = miss.answer().await?;
+    let response = answer_miss(miss).await?;
     let is_stale = matches!(response.extensions().get(), Some(Outcome::Stale { .. }));
     let (is_outdated, response) = match (cached, response.status()) {
         (Some(cached), StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE) => {
@@ -128,6 +130,14 @@ async fn combine_parts(miss: &mut Miss<'_>, base: &Key, has_stale: bool) -> Repl
         Box::pin(listed.forget(context, base, headers)).await;
     }
     Ok(response)
+}
+
+/// Makes the request one for this part, with these `Range` and `If-Range` headers in place of those of its client.
+fn ask_for_part(miss: &mut Miss<'_>, range: HeaderMap, part: PartRequest) {
+    miss.head_mut().headers.extend(range);
+    miss.key = part.id.key(&part.base);
+    miss.conditions = miss.conditions.without_headers();
+    miss.part = Some(Arc::new(part));
 }
 
 /// Removes all parts of a URI, or only those for this request. The latter keeps the whole response.

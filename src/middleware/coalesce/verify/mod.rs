@@ -19,19 +19,41 @@ use self::{
     route::CheckedRoute,
     verifier::{Chosen, Turn, Verifier},
 };
+use super::{
+    hit::local_hit,
+    miss::{Miss, answer_miss},
+    ranges::{answer_with_parts, may_use_parts},
+};
 use crate::{
     engine::RecentWrite,
     key::Key,
     middleware::{
         context::Context,
-        inner::InnerRequest,
+        inner::{InnerRequest, ReplyResult},
         outcome::Outcome,
         request::sender::{Seen, Sender},
     },
 };
 
+/// Answers a chosen request like any other, and then has it checked if that was a hit. It has not looked for a local hit yet.
+pub(crate) async fn answer_and_verify(miss: &mut Miss<'_>, chosen: Chosen) -> ReplyResult {
+    let context = miss.context;
+    let variant = context.variant_of(&miss.key, &miss.head().headers);
+    let response = match local_hit(context, &variant, &miss.conditions, miss.head()) {
+        Some(hit) => hit,
+        None if may_use_parts(miss) => answer_with_parts(miss).await?,
+        None => answer_miss(miss).await?,
+    };
+
+    // The miss still has its request, unless that was needed for this response.
+    if let (Some(request), Some(outcome), None) = (miss.request.take(), response.extensions().get(), &miss.part) {
+        verify(context, context.variant_of(&miss.key, &request.head.headers), request, chosen, *outcome);
+    }
+    Ok(response)
+}
+
 /// Checks the response under `key` in the background, if a chosen request has received it as a fresh hit.
-pub(super) fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest>, chosen: Chosen, outcome: Outcome) {
+fn verify(context: &Arc<Context>, key: Key, request: Box<InnerRequest>, chosen: Chosen, outcome: Outcome) {
     let config = &context.config;
     let verifier = Verifier::of(context);
     let is_outage = matches!(outcome, Outcome::OutageHit { stale: false, .. });
