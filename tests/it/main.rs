@@ -17,7 +17,6 @@ mod group_tags;
 mod group_writes;
 mod grpc;
 mod guides;
-mod harm;
 #[path = "../helpers/histories/mod.rs"]
 mod histories;
 mod http;
@@ -26,16 +25,15 @@ mod leak_test;
 mod limit_bypassed;
 mod live_page;
 mod locks;
+mod long;
 mod max_executions;
 mod memory;
 mod monitoring;
 mod never_silent;
 mod outage_shares;
 mod outgoing;
-mod overload;
 #[cfg(unix)]
 mod production;
-mod savings;
 mod settings;
 mod shadow;
 mod shutdown;

@@ -10,7 +10,7 @@ use tower_singleflight::{
 use crate::{
     grpc::support as grpc,
     http::support::{URI, get_with, is_hit, layer, outcome, request, secs, send, text},
-    savings::assert_names_a_guide,
+    long::savings::assert_names_a_guide,
 };
 
 /// Returns a router that answers with the cookies that it has received.

@@ -11,7 +11,7 @@ use tower_singleflight::{GrpcSingleflightLayer, Identity, Mode, SingleflightLaye
 use super::support::{message, millis, ok, received, request, send, server, spawn, status};
 use crate::{
     http::support::{self as http_support, Calls, get, is_hit, join_all, secs},
-    savings::assert_names_a_guide,
+    long::savings::assert_names_a_guide,
 };
 
 const GET: &str = "/shop.Prices/Get";
