@@ -168,23 +168,6 @@ impl Site {
     }
 }
 
-/// Fails if the change of a job stays unseen, also if all clients are signed in, or if the page is gone.
-#[tokio::test(start_paused = true)]
-async fn change_of_a_job_is_named_and_served() {
-    for share in [0.1, 1.0] {
-        for header in [None, Some("cookie"), Some("user-agent")] {
-            for (path, expected) in [("/pages/offers", "s3cret 1"), ("/pages/deleted", "")] {
-                let site = Site::new(|layer| layer.verify(share)).await;
-                site.browse(2, path, header).await;
-                site.run_job();
-
-                assert_eq!(site.browse(10, path, header).await.pop().unwrap(), expected, "{share} {header:?}");
-                site.assert_found("a job or another service");
-            }
-        }
-    }
-}
-
 /// Fails if an entry of another replica stays outdated, because no second sender confirms the new result.
 #[tokio::test(start_paused = true)]
 async fn only_client_with_a_custom_header_receives_the_change() {
@@ -212,33 +195,6 @@ async fn finding_has_the_age_and_no_client_waits() {
     assert_eq!(site.take_executions(), 3, "each replica runs one check of a key at a time");
     sleep(30 * SECOND).await;
     site.assert_found("an age of 42.0 s differs from the handler's in: body,");
-}
-
-/// Fails if a check between a commit and its invalidation is a finding, for any kind of invalidation.
-#[tokio::test(start_paused = true)]
-async fn racing_write_is_no_finding() {
-    let by_rule = Invalidation::new().route("PUT /edit", ["/pages/{page}"]);
-    for (path, invalidation) in [("/pages/offers", Invalidation::new()), ("/edit", by_rule)] {
-        for (status, invalidation) in [
-            ("200", invalidation.clone().expiring()),
-            ("200", invalidation.clone()),
-            ("202", invalidation.clone()),
-            ("500", invalidation),
-        ] {
-            let site =
-                Site::new(|layer| layer.verify(1.0).stale_while_revalidate(LONG).invalidation(invalidation.clone()))
-                    .await;
-            site.browse(1, "/pages/offers", None).await;
-            let request = Request::put(path).header("x-status", status).body(Body::empty()).unwrap();
-            tokio::spawn(site.replicas[0].clone().oneshot(request));
-
-            site.take_executions();
-            assert_eq!(site.browse(2, "/pages/offers", None).await, ["s3cret 0"; 40]);
-            assert!(site.take_executions() > 2, "a check has seen the commit");
-            site.browse(10, "/pages/offers", None).await;
-            assert_eq!(site.findings(), [""; 0], "{path} {status} {invalidation:?}");
-        }
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -274,41 +230,6 @@ async fn failure_and_opted_out_route_keep_their_entries() {
 
         assert_eq!(site.browse(10, path, None).await, ["s3cret 0"; 200]);
         assert_eq!(site.findings(), [""; 0]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn clock_is_named_once_and_left_alone() {
-    for share in [0.05, 1.0] {
-        for path in ["/pages/nonce", "/pages/clock"] {
-            let site = Site::new(|layer| layer.verify(share)).await;
-            let served = BTreeSet::from_iter(site.browse(30, path, Some("user-agent")).await);
-            assert_eq!(served.len(), 1, "the entry is neither replaced nor invalidated");
-            site.take_executions();
-            site.browse(70, path, Some("user-agent")).await;
-
-            assert_eq!(site.take_executions(), 0);
-            site.assert_found("a clock, a nonce");
-        }
-    }
-}
-
-/// Fails if a personal page passes for a clock, or if a check or a refill publishes the page of another user.
-#[tokio::test(start_paused = true)]
-async fn personal_page_keeps_its_warning_and_its_entry() {
-    let cases = corners(
-        [(0.05, "cookie"), (0.05, "x-plan"), (0.05, "authorization"), (1.0, "authorization")],
-        [(1.0, "cookie"), (1.0, "x-plan")],
-    );
-    for (share, header) in cases {
-        let site = Site::new(|layer| layer.verify(share)).await;
-        let mut published = BTreeSet::new();
-        for _ in 0..2 {
-            published.extend(site.browse(55, "/pages/menu", Some(header)).await);
-            site.assert_found("may be personal");
-        }
-
-        assert_eq!(published.len(), 1, "{share} {published:?}");
     }
 }
 
@@ -365,24 +286,6 @@ async fn quiet_personal_page_is_never_published() {
         sleep(10 * SECOND).await;
     }
     assert!(site.findings().pop().unwrap().contains("may be personal"));
-}
-
-/// Fails if repetitions, witnesses and refills exceed twice the share while a job keeps changing all pages.
-#[tokio::test(start_paused = true)]
-async fn executions_stay_below_twice_the_share() {
-    for (has_job, expected) in [(false, 280..320), (true, 300..600)] {
-        let site = Site::new(|layer| layer.verify(0.1)).await;
-        for number in 0..3025 {
-            if has_job && number % 150 == 0 {
-                site.run_job();
-            }
-            site.get(number % 2, &format!("/pages/{}", number % 25), None).await;
-            sleep(20 * MS).await;
-        }
-
-        let further = site.take_executions() - 25;
-        assert!(expected.contains(&further), "{further}");
-    }
 }
 
 /// Fails if a client receives the result of a check, which lacks the task-local tenant, from Redis or from the outage cache.
@@ -611,5 +514,107 @@ async fn work_without_redis_has_a_recent_write_if_the_database_lags() {
 
         assert_eq!(site.get(0, "/pages/server?miss", None).await, expected);
         assert_eq!(site.browse(2, "/pages/server", None).await.pop().unwrap(), expected);
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if the change of a job stays unseen, also if all clients are signed in, or if the page is gone.
+    #[tokio::test(start_paused = true)]
+    async fn change_of_a_job_is_named_and_served() {
+        for share in [0.1, 1.0] {
+            for header in [None, Some("cookie"), Some("user-agent")] {
+                for (path, expected) in [("/pages/offers", "s3cret 1"), ("/pages/deleted", "")] {
+                    let site = Site::new(|layer| layer.verify(share)).await;
+                    site.browse(2, path, header).await;
+                    site.run_job();
+
+                    assert_eq!(site.browse(10, path, header).await.pop().unwrap(), expected, "{share} {header:?}");
+                    site.assert_found("a job or another service");
+                }
+            }
+        }
+    }
+
+    /// Fails if a check between a commit and its invalidation is a finding, for any kind of invalidation.
+    #[tokio::test(start_paused = true)]
+    async fn racing_write_is_no_finding() {
+        let by_rule = Invalidation::new().route("PUT /edit", ["/pages/{page}"]);
+        for (path, invalidation) in [("/pages/offers", Invalidation::new()), ("/edit", by_rule)] {
+            for (status, invalidation) in [
+                ("200", invalidation.clone().expiring()),
+                ("200", invalidation.clone()),
+                ("202", invalidation.clone()),
+                ("500", invalidation),
+            ] {
+                let site = Site::new(|layer| {
+                    layer.verify(1.0).stale_while_revalidate(LONG).invalidation(invalidation.clone())
+                })
+                .await;
+                site.browse(1, "/pages/offers", None).await;
+                let request = Request::put(path).header("x-status", status).body(Body::empty()).unwrap();
+                tokio::spawn(site.replicas[0].clone().oneshot(request));
+
+                site.take_executions();
+                assert_eq!(site.browse(2, "/pages/offers", None).await, ["s3cret 0"; 40]);
+                assert!(site.take_executions() > 2, "a check has seen the commit");
+                site.browse(10, "/pages/offers", None).await;
+                assert_eq!(site.findings(), [""; 0], "{path} {status} {invalidation:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clock_is_named_once_and_left_alone() {
+        for share in [0.05, 1.0] {
+            for path in ["/pages/nonce", "/pages/clock"] {
+                let site = Site::new(|layer| layer.verify(share)).await;
+                let served = BTreeSet::from_iter(site.browse(30, path, Some("user-agent")).await);
+                assert_eq!(served.len(), 1, "the entry is neither replaced nor invalidated");
+                site.take_executions();
+                site.browse(70, path, Some("user-agent")).await;
+
+                assert_eq!(site.take_executions(), 0);
+                site.assert_found("a clock, a nonce");
+            }
+        }
+    }
+
+    /// Fails if a personal page passes for a clock, or if a check or a refill publishes the page of another user.
+    #[tokio::test(start_paused = true)]
+    async fn personal_page_keeps_its_warning_and_its_entry() {
+        let cases = corners(
+            [(0.05, "cookie"), (0.05, "x-plan"), (0.05, "authorization"), (1.0, "authorization")],
+            [(1.0, "cookie"), (1.0, "x-plan")],
+        );
+        for (share, header) in cases {
+            let site = Site::new(|layer| layer.verify(share)).await;
+            let mut published = BTreeSet::new();
+            for _ in 0..2 {
+                published.extend(site.browse(55, "/pages/menu", Some(header)).await);
+                site.assert_found("may be personal");
+            }
+
+            assert_eq!(published.len(), 1, "{share} {published:?}");
+        }
+    }
+
+    /// Fails if repetitions, witnesses and refills exceed twice the share while a job keeps changing all pages.
+    #[tokio::test(start_paused = true)]
+    async fn executions_stay_below_twice_the_share() {
+        for (has_job, expected) in [(false, 280..320), (true, 300..600)] {
+            let site = Site::new(|layer| layer.verify(0.1)).await;
+            for number in 0..3025 {
+                if has_job && number % 150 == 0 {
+                    site.run_job();
+                }
+                site.get(number % 2, &format!("/pages/{}", number % 25), None).await;
+                sleep(20 * MS).await;
+            }
+
+            let further = site.take_executions() - 25;
+            assert!(expected.contains(&further), "{further}");
+        }
     }
 }

@@ -120,38 +120,6 @@ async fn deliver(world: Shared, cache: Arc<NearCache>) {
     }
 }
 
-#[test]
-fn copies_are_not_used_for_too_long_in_any_history() {
-    let mut hits = [0, 0];
-    for seed in 0..100 {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-        let world = World { random: StdRng::seed_from_u64(seed), replaced: vec![], messages: VecDeque::new(), hits };
-        let world = Rc::new(RefCell::new(world));
-        let tasks = LocalSet::new();
-        tasks.block_on(&runtime, async {
-            let cache = Arc::new(
-                NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }, Clock::new(false))
-                    .unwrap(),
-            );
-            let key = Key::builder("test").finish();
-            let parts = [
-                spawn_local(read(Rc::clone(&world), Arc::clone(&cache), key.clone())),
-                spawn_local(change_elsewhere(Rc::clone(&world), key.clone())),
-                spawn_local(change_here(Rc::clone(&world), Arc::clone(&cache), key)),
-                spawn_local(prove(Rc::clone(&world), Arc::clone(&cache))),
-                spawn_local(deliver(Rc::clone(&world), cache)),
-            ];
-            sleep(TIME).await;
-            for part in parts {
-                assert!(!part.is_finished(), "seed {seed}");
-                part.abort();
-            }
-        });
-        hits = world.borrow().hits;
-    }
-    assert!(hits.iter().all(|hits| *hits > 1000), "too few hits: {hits:?}");
-}
-
 /// Returns a cache for outages of 10 s with a proven connection, and a copy of a record that is fresh for an hour.
 fn copy_for_outages() -> (Arc<NearCache>, NearInbox, Key) {
     let settings = NearSettings { outage: Some((Duration::from_secs(10), 1 << 20)), ..NearSettings::default() };
@@ -295,4 +263,42 @@ async fn hit_ignores_a_proof_that_arrives_after_its_check_for_gaps() {
         false
     };
     assert!(cache.get(&key, &ledger, prove).is_none());
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn copies_are_not_used_for_too_long_in_any_history() {
+        let mut hits = [0, 0];
+        for seed in 0..100 {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+            let world =
+                World { random: StdRng::seed_from_u64(seed), replaced: vec![], messages: VecDeque::new(), hits };
+            let world = Rc::new(RefCell::new(world));
+            let tasks = LocalSet::new();
+            tasks.block_on(&runtime, async {
+                let cache = Arc::new(
+                    NearCache::new(NearSettings { hit_bytes: 1 << 20, ..NearSettings::default() }, Clock::new(false))
+                        .unwrap(),
+                );
+                let key = Key::builder("test").finish();
+                let parts = [
+                    spawn_local(read(Rc::clone(&world), Arc::clone(&cache), key.clone())),
+                    spawn_local(change_elsewhere(Rc::clone(&world), key.clone())),
+                    spawn_local(change_here(Rc::clone(&world), Arc::clone(&cache), key)),
+                    spawn_local(prove(Rc::clone(&world), Arc::clone(&cache))),
+                    spawn_local(deliver(Rc::clone(&world), cache)),
+                ];
+                sleep(TIME).await;
+                for part in parts {
+                    assert!(!part.is_finished(), "seed {seed}");
+                    part.abort();
+                }
+            });
+            hits = world.borrow().hits;
+        }
+        assert!(hits.iter().all(|hits| *hits > 1000), "too few hits: {hits:?}");
+    }
 }

@@ -289,9 +289,13 @@ async fn batch_loads_late_ids_together() {
     assert_eq!(log.ids(), [vec![0], vec![1, 2, 3, 4, 5]]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn huge_batch_is_loaded_in_parts() {
-    let log = Log::new();
-    assert_eq!(log.start(&replicas()[0], 0..32_770, MS, found).await.unwrap(), Ok(values(0..32_770)));
-    assert_eq!(log.ids().iter().map(Vec::len).collect::<Vec<_>>(), [32_768, 2]);
+mod long {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn huge_batch_is_loaded_in_parts() {
+        let log = Log::new();
+        assert_eq!(log.start(&replicas()[0], 0..32_770, MS, found).await.unwrap(), Ok(values(0..32_770)));
+        assert_eq!(log.ids().iter().map(Vec::len).collect::<Vec<_>>(), [32_768, 2]);
+    }
 }

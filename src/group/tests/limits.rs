@@ -88,25 +88,6 @@ async fn caller_above_total_limit_runs_its_own_work() {
     assert_eq!(waiting(&group), 0);
 }
 
-/// Fails if a default limit is not the documented one, or if one key uses up the total.
-#[tokio::test(start_paused = true)]
-async fn default_limit_admits_65_536_callers_per_key_and_262_144_in_all() {
-    let group = group(&Memory::new());
-    calls(&group, "key", 1 + 65_536);
-    calls(&group, "other", 2);
-    settle().await;
-
-    assert_eq!(waiting(&group), 65_536 + 1);
-    assert_eq!(group.run_with_source("key", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
-
-    for key in ["a", "b", "c"] {
-        calls(&group, key, 1 + 65_536);
-    }
-    settle().await;
-    assert_eq!(waiting(&group), 262_144);
-    assert_eq!(group.run_with_source("other", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
-}
-
 /// Fails if the limit of another group applies.
 #[tokio::test(start_paused = true)]
 async fn caller_is_compared_with_its_own_limit() {
@@ -235,4 +216,27 @@ async fn refresh_has_its_own_limit() {
     assert_eq!(group.run("key", || value(2, MS)).await, Ok(1), "the stale value");
     sleep(2 * MS).await;
     assert_eq!(group.run("key", || value(3, MS)).await, Ok(2), "the refreshed value");
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if a default limit is not the documented one, or if one key uses up the total.
+    #[tokio::test(start_paused = true)]
+    async fn default_limit_admits_65_536_callers_per_key_and_262_144_in_all() {
+        let group = group(&Memory::new());
+        calls(&group, "key", 1 + 65_536);
+        calls(&group, "other", 2);
+        settle().await;
+
+        assert_eq!(waiting(&group), 65_536 + 1);
+        assert_eq!(group.run_with_source("key", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
+
+        for key in ["a", "b", "c"] {
+            calls(&group, key, 1 + 65_536);
+        }
+        settle().await;
+        assert_eq!(waiting(&group), 262_144);
+        assert_eq!(group.run_with_source("other", || value(8, MS)).await, Ok(Shared { value: 8, source: OVERLOADED }));
+    }
 }

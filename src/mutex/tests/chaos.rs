@@ -133,16 +133,21 @@ async fn run(seed: u64) -> usize {
     held
 }
 
-/// Fails if, for instance, a release is numbered when it is sent: it then releases the next lock with the same token.
-#[test]
-fn lock_is_exclusive_under_random_faults() {
-    let seeds = std::env::var("LOCK_SEEDS").map_or(150, |seeds| seeds.parse().expect("LOCK_SEEDS is a number"));
-    let mut held = 0;
-    for seed in 0..seeds {
-        println!("seed {seed}");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        held += runtime.block_on(run(seed));
+mod long {
+    use super::*;
+
+    /// Fails if, for instance, a release is numbered when it is sent: it then releases the next lock with the same token.
+    #[test]
+    fn lock_is_exclusive_under_random_faults() {
+        let seeds = std::env::var("LOCK_SEEDS").map_or(150, |seeds| seeds.parse().expect("LOCK_SEEDS is a number"));
+        let mut held = 0;
+        for seed in 0..seeds {
+            println!("seed {seed}");
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+            held += runtime.block_on(run(seed));
+        }
+        println!("held {held} times in {seeds} runs");
+        assert!(held as u64 > 20 * seeds, "the lock was held only {held} times in {seeds} runs");
     }
-    println!("held {held} times in {seeds} runs");
-    assert!(held as u64 > 20 * seeds, "the lock was held only {held} times in {seeds} runs");
 }

@@ -38,29 +38,33 @@ async fn deceived_visitors(replicas: usize, attackers: usize, pause: u64, balanc
     deceived
 }
 
-/// Fails if three attackers can confirm each other's errors for a page that few others request.
-///
-/// `ATTACKERS=10` also prints the effect of that many, against which nothing is promised.
-#[tokio::test(start_paused = true)]
-async fn three_attackers_cannot_deceive_rare_visitors() {
-    let balancers: [(&str, usize, Balancer); 4] = [
-        ("one replica", 1, |_, _| 0),
-        ("a replica per connection", 2, |attacker, _| attacker),
-        ("replicas in turn", 1, |attacker, number| attacker + number),
-        ("one request of ten elsewhere", 1, |attacker, number| usize::from(attacker == 0 && number % 10 == 9)),
-    ];
-    let more = std::env::var("ATTACKERS").ok().map(|number| number.parse().expect("ATTACKERS is a number"));
-    let mut worst = 0;
-    for (name, replicas, balance) in balancers {
-        for (attackers, pause) in
-            corners([3], [1, 2]).chain(more).flat_map(|attackers| [(attackers, 100), (attackers, 8000)])
-        {
-            let deceived = deceived_visitors(replicas, attackers, pause, balance).await;
-            println!("{name}, {attackers} attackers, a visitor after {pause} ms: {deceived} of 100");
-            if attackers <= 3 {
-                worst = worst.max(deceived);
+mod long {
+    use super::*;
+
+    /// Fails if three attackers can confirm each other's errors for a page that few others request.
+    ///
+    /// `ATTACKERS=10` also prints the effect of that many, against which nothing is promised.
+    #[tokio::test(start_paused = true)]
+    async fn three_attackers_cannot_deceive_rare_visitors() {
+        let balancers: [(&str, usize, Balancer); 4] = [
+            ("one replica", 1, |_, _| 0),
+            ("a replica per connection", 2, |attacker, _| attacker),
+            ("replicas in turn", 1, |attacker, number| attacker + number),
+            ("one request of ten elsewhere", 1, |attacker, number| usize::from(attacker == 0 && number % 10 == 9)),
+        ];
+        let more = std::env::var("ATTACKERS").ok().map(|number| number.parse().expect("ATTACKERS is a number"));
+        let mut worst = 0;
+        for (name, replicas, balance) in balancers {
+            for (attackers, pause) in
+                corners([3], [1, 2]).chain(more).flat_map(|attackers| [(attackers, 100), (attackers, 8000)])
+            {
+                let deceived = deceived_visitors(replicas, attackers, pause, balance).await;
+                println!("{name}, {attackers} attackers, a visitor after {pause} ms: {deceived} of 100");
+                if attackers <= 3 {
+                    worst = worst.max(deceived);
+                }
             }
         }
+        assert_eq!(worst, 0, "visitors of 100 received the error of an attacker");
     }
-    assert_eq!(worst, 0, "visitors of 100 received the error of an attacker");
 }

@@ -145,59 +145,6 @@ async fn bad_request_does_not_affect_valid_requests() {
     }
 }
 
-/// Fails if a request receives another variant, or if invented variants keep others from the cache.
-#[tokio::test(start_paused = true)]
-async fn thousand_variants_are_cached_and_separate() {
-    const VALUES: usize = 1000;
-    for replicas in [1, 2] {
-        for in_flight in [true, false] {
-            let calls = Calls::default();
-            let respond = |request: &Request, _| ([("vary", "x-any")], echo(request));
-            let apps = fleet(|layer| trusting_vary(layer).ttl(secs(60)), &calls, respond);
-            let requests = || (0..VALUES).map(|value| get_with(URI, "x-any", &value.to_string()));
-            let expected: Vec<_> = requests().map(|request| echo(&request)).collect();
-            let mut burst = requests().enumerate().map(|(at, request)| (apps[at % replicas].clone(), request));
-            let start = Instant::now();
-            // All while the first one is in flight, or all after it was cached.
-            let mut responses = send_all(burst.by_ref().take(if in_flight { 0 } else { 1 })).await;
-            responses.extend(send_all(burst).await);
-            assert_eq!(start.elapsed(), secs(2), "one reveals `Vary`, then all others run at once");
-            assert_eq!(calls.count(), VALUES);
-            assert_eq!(count_led(&responses), VALUES, "on {replicas}, in flight: {in_flight}");
-            for (response, expected) in responses.into_iter().zip(&expected) {
-                assert_eq!(text(response).await, *expected);
-            }
-            let hits = send_all(requests().map(|request| (apps[0].clone(), request))).await;
-            assert!(hits.iter().all(is_hit));
-            for (response, expected) in hits.into_iter().zip(&expected) {
-                assert_eq!(text(response).await, *expected);
-            }
-        }
-    }
-}
-
-/// Fails if each request or each replica runs the handler.
-#[tokio::test(start_paused = true)]
-async fn ten_thousand_equal_requests_cost_one_execution() {
-    for replicas in [1, 2] {
-        let calls = Calls::default();
-        let apps = caching_fleet(&calls, |_, call| format!("call {call}"));
-        let burst = || (0..10_000).map(|at| (apps[at % replicas].clone(), get(URI)));
-        let start = Instant::now();
-        let responses = send_all(burst()).await;
-        assert_eq!((calls.count(), count_led(&responses), start.elapsed().as_secs()), (1, 1, 1), "on {replicas}");
-        assert_eq!(responses.iter().filter(|response| is_joined(response)).count(), 9_999);
-        let joined_elsewhere = |response: &_| outcome(response) == Outcome::Joined { elsewhere: true };
-        assert_eq!(responses.iter().any(joined_elsewhere), replicas == 2);
-        let stored = send_all(burst()).await;
-        assert!(stored.iter().all(is_hit));
-        assert_eq!(calls.count(), 1);
-        for response in responses.into_iter().chain(stored) {
-            assert_eq!(text(response).await, "call 1");
-        }
-    }
-}
-
 /// The name of a first request, the request, the status and body of its response, and the executions for it and a plain `GET`.
 type FirstRequest = (&'static str, fn() -> Request, StatusCode, &'static str, usize);
 
@@ -245,6 +192,63 @@ async fn plain_get_receives_full_response_after_partial_or_conditional_request()
                 let cached = send(&apps[1 - replica], get(URI)).await;
                 assert_eq!((cached.status(), &*text(cached).await), (StatusCode::OK, "whole"), "{case}");
                 assert_eq!(calls.count(), executions, "{case}");
+            }
+        }
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if a request receives another variant, or if invented variants keep others from the cache.
+    #[tokio::test(start_paused = true)]
+    async fn thousand_variants_are_cached_and_separate() {
+        const VALUES: usize = 1000;
+        for replicas in [1, 2] {
+            for in_flight in [true, false] {
+                let calls = Calls::default();
+                let respond = |request: &Request, _| ([("vary", "x-any")], echo(request));
+                let apps = fleet(|layer| trusting_vary(layer).ttl(secs(60)), &calls, respond);
+                let requests = || (0..VALUES).map(|value| get_with(URI, "x-any", &value.to_string()));
+                let expected: Vec<_> = requests().map(|request| echo(&request)).collect();
+                let mut burst = requests().enumerate().map(|(at, request)| (apps[at % replicas].clone(), request));
+                let start = Instant::now();
+                // All while the first one is in flight, or all after it was cached.
+                let mut responses = send_all(burst.by_ref().take(if in_flight { 0 } else { 1 })).await;
+                responses.extend(send_all(burst).await);
+                assert_eq!(start.elapsed(), secs(2), "one reveals `Vary`, then all others run at once");
+                assert_eq!(calls.count(), VALUES);
+                assert_eq!(count_led(&responses), VALUES, "on {replicas}, in flight: {in_flight}");
+                for (response, expected) in responses.into_iter().zip(&expected) {
+                    assert_eq!(text(response).await, *expected);
+                }
+                let hits = send_all(requests().map(|request| (apps[0].clone(), request))).await;
+                assert!(hits.iter().all(is_hit));
+                for (response, expected) in hits.into_iter().zip(&expected) {
+                    assert_eq!(text(response).await, *expected);
+                }
+            }
+        }
+    }
+
+    /// Fails if each request or each replica runs the handler.
+    #[tokio::test(start_paused = true)]
+    async fn ten_thousand_equal_requests_cost_one_execution() {
+        for replicas in [1, 2] {
+            let calls = Calls::default();
+            let apps = caching_fleet(&calls, |_, call| format!("call {call}"));
+            let burst = || (0..10_000).map(|at| (apps[at % replicas].clone(), get(URI)));
+            let start = Instant::now();
+            let responses = send_all(burst()).await;
+            assert_eq!((calls.count(), count_led(&responses), start.elapsed().as_secs()), (1, 1, 1), "on {replicas}");
+            assert_eq!(responses.iter().filter(|response| is_joined(response)).count(), 9_999);
+            let joined_elsewhere = |response: &_| outcome(response) == Outcome::Joined { elsewhere: true };
+            assert_eq!(responses.iter().any(joined_elsewhere), replicas == 2);
+            let stored = send_all(burst()).await;
+            assert!(stored.iter().all(is_hit));
+            assert_eq!(calls.count(), 1);
+            for response in responses.into_iter().chain(stored) {
+                assert_eq!(text(response).await, "call 1");
             }
         }
     }

@@ -83,27 +83,6 @@ async fn expired_page_is_stale_unless_it_was_removed() {
     lagging::expired_page_is_stale_unless_it_was_removed(&backends()).await;
 }
 
-/// Fails if a stale window or a later `limits` undoes the setting, or if a second write does not restart the window.
-#[tokio::test(start_paused = true)]
-async fn page_is_old_for_twice_the_lag_at_few_executions() {
-    let settings: LayerSettings = serde_json::from_str(r#"{ "settle": "10s" }"#).unwrap();
-    for page in PAGES {
-        let set =
-            |layer: SingleflightLayer| layer.settings(&settings).stale_while_revalidate(HOUR).limits(Limits::new());
-        let cached = CachedPage::new(page, set).await;
-        for lag in corners([1, 9900], [300, 1500]).map(|lag| lag * MS) {
-            write(&cached.writer, "200").await;
-            cached.watch(secs(9)).await;
-
-            cached.origin.database.write(lag);
-            write(&cached.writer, "200").await;
-            let (old, executions) = cached.watch(secs(40)).await;
-            assert!(old <= 2 * lag + WORK + 300 * MS, "{page} with a lag of {lag:?}: {old:?}");
-            assert!((2..=9).contains(&executions), "{page} with a lag of {lag:?}: {executions}");
-        }
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn handle_opens_a_window_except_for_purge_all() {
     for call in ["uri", "path", "rules", "tag", "all"] {
@@ -123,37 +102,6 @@ async fn handle_opens_a_window_except_for_purge_all() {
         let (old, executions) = cached.watch(secs(30)).await;
         assert!(old <= 2320 * MS, "{call}: {old:?}");
         assert_eq!(executions == 1, call == "all", "{call}: {executions}");
-    }
-}
-
-/// Fails if a successful or refused write costs more than before, or if a 202 or a failure leaves the old page.
-#[tokio::test(start_paused = true)]
-async fn only_accepted_and_failed_writes_open_a_window_by_default() {
-    for page in PAGES {
-        for (end, lag, longest, executions) in [
-            ("200", 0, 0, 1..=1),
-            ("404", 0, 30_000, 0..=0),
-            ("202", 500, 1320, 3..=7),
-            ("500", 0, 0, 10..=20),
-            ("504", 1500, 3320, 10..=20),
-            ("panic", 0, 0, 10..=20),
-        ] {
-            // A panic returns no tags.
-            if (page, end) == ("/tagged", "panic") {
-                continue;
-            }
-            let cached = CachedPage::new(page, |layer| layer).await;
-            cached.origin.database.write(lag * MS);
-            write(&cached.writer, end).await;
-            let is_hit = cached.watch(900 * MS).await.1 == 0;
-            assert_eq!(is_hit, end == "404", "{page} after {end}");
-
-            let cached = CachedPage::new(page, |layer| layer).await;
-            cached.origin.database.write(lag * MS);
-            write(&cached.writer, end).await;
-            let seen = cached.watch(secs(30)).await;
-            assert!(seen.0 <= longest * MS && executions.contains(&seen.1), "{page} after {end}: {seen:?}");
-        }
     }
 }
 
@@ -181,28 +129,6 @@ async fn error_of_the_inner_service_expires_the_page() {
     assert!(failing.oneshot(request(Method::PUT, "/item").body(Body::empty()).unwrap()).await.is_err());
 
     assert_eq!(read(&cached.reader, "/item").await, Some(1));
-}
-
-/// Fails if a client who can cause a 500 empties the cache, or keeps a page from expiring.
-#[tokio::test(start_paused = true)]
-async fn failing_writes_cost_one_execution_a_second_and_no_page() {
-    for (page, is_down) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
-        let cached = CachedPage::new(page, |layer| layer).await;
-        cached.origin.database.write(Duration::ZERO);
-        cached.origin.state().is_down = is_down;
-        let writes = async {
-            loop {
-                write(&cached.writer, "500").await;
-                sleep(23 * MS).await;
-            }
-        };
-        let (old, executions) = tokio::select! {
-            seen = cached.watch(secs(20)) => seen,
-            () = writes => unreachable!(),
-        };
-        assert!(is_down || old <= secs(1), "{page}: {old:?}");
-        assert!((1..=21).contains(&executions), "{page} {is_down}: {executions}");
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -299,30 +225,6 @@ async fn execution_from_before_an_expiry_serves_nobody_after_the_stale_window() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn expiry_of_a_thousand_hot_pages_makes_no_client_wait() {
-    let set = |layer: SingleflightLayer| layer.stale_while_revalidate(secs(60)).settle(secs(2)).tags(|_, _| ["all"]);
-    let cached = CachedPage::new("/item", set).await;
-    let read_all = async || {
-        let reads = (0..1000).map(|page| {
-            let reader = cached.reader.clone();
-            async move { read(&reader, &format!("/page/{page}")).await }
-        });
-        reads.collect::<JoinSet<_>>().join_all().await
-    };
-    read_all().await;
-
-    cached.origin.database.write(300 * MS);
-    cached.layer.handle().expiring().purge_tag("all").await.unwrap();
-    for _ in 0..10 {
-        let start = Instant::now();
-        assert!(read_all().await.iter().all(Option::is_some));
-        assert_eq!(start.elapsed(), Duration::ZERO);
-        sleep(200 * MS).await;
-    }
-    assert_eq!(read_all().await, [Some(1); 1000]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn custom_backend_removes_after_a_failed_write_and_says_that_it_cannot_settle() {
     let log = Log::install();
     let origin = Origin::default();
@@ -335,4 +237,107 @@ async fn custom_backend_removes_after_a_failed_write_and_says_that_it_cannot_set
     assert_eq!(read(&app, "/item").await, Some(1));
     write(&app, "200").await;
     log.assert(&[&["`settle` has no effect"]]);
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if a stale window or a later `limits` undoes the setting, or if a second write does not restart the window.
+    #[tokio::test(start_paused = true)]
+    async fn page_is_old_for_twice_the_lag_at_few_executions() {
+        let settings: LayerSettings = serde_json::from_str(r#"{ "settle": "10s" }"#).unwrap();
+        for page in PAGES {
+            let set =
+                |layer: SingleflightLayer| layer.settings(&settings).stale_while_revalidate(HOUR).limits(Limits::new());
+            let cached = CachedPage::new(page, set).await;
+            for lag in corners([1, 9900], [300, 1500]).map(|lag| lag * MS) {
+                write(&cached.writer, "200").await;
+                cached.watch(secs(9)).await;
+
+                cached.origin.database.write(lag);
+                write(&cached.writer, "200").await;
+                let (old, executions) = cached.watch(secs(40)).await;
+                assert!(old <= 2 * lag + WORK + 300 * MS, "{page} with a lag of {lag:?}: {old:?}");
+                assert!((2..=9).contains(&executions), "{page} with a lag of {lag:?}: {executions}");
+            }
+        }
+    }
+
+    /// Fails if a successful or refused write costs more than before, or if a 202 or a failure leaves the old page.
+    #[tokio::test(start_paused = true)]
+    async fn only_accepted_and_failed_writes_open_a_window_by_default() {
+        for page in PAGES {
+            for (end, lag, longest, executions) in [
+                ("200", 0, 0, 1..=1),
+                ("404", 0, 30_000, 0..=0),
+                ("202", 500, 1320, 3..=7),
+                ("500", 0, 0, 10..=20),
+                ("504", 1500, 3320, 10..=20),
+                ("panic", 0, 0, 10..=20),
+            ] {
+                // A panic returns no tags.
+                if (page, end) == ("/tagged", "panic") {
+                    continue;
+                }
+                let cached = CachedPage::new(page, |layer| layer).await;
+                cached.origin.database.write(lag * MS);
+                write(&cached.writer, end).await;
+                let is_hit = cached.watch(900 * MS).await.1 == 0;
+                assert_eq!(is_hit, end == "404", "{page} after {end}");
+
+                let cached = CachedPage::new(page, |layer| layer).await;
+                cached.origin.database.write(lag * MS);
+                write(&cached.writer, end).await;
+                let seen = cached.watch(secs(30)).await;
+                assert!(seen.0 <= longest * MS && executions.contains(&seen.1), "{page} after {end}: {seen:?}");
+            }
+        }
+    }
+
+    /// Fails if a client who can cause a 500 empties the cache, or keeps a page from expiring.
+    #[tokio::test(start_paused = true)]
+    async fn failing_writes_cost_one_execution_a_second_and_no_page() {
+        for (page, is_down) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
+            let cached = CachedPage::new(page, |layer| layer).await;
+            cached.origin.database.write(Duration::ZERO);
+            cached.origin.state().is_down = is_down;
+            let writes = async {
+                loop {
+                    write(&cached.writer, "500").await;
+                    sleep(23 * MS).await;
+                }
+            };
+            let (old, executions) = tokio::select! {
+                seen = cached.watch(secs(20)) => seen,
+                () = writes => unreachable!(),
+            };
+            assert!(is_down || old <= secs(1), "{page}: {old:?}");
+            assert!((1..=21).contains(&executions), "{page} {is_down}: {executions}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn expiry_of_a_thousand_hot_pages_makes_no_client_wait() {
+        let set =
+            |layer: SingleflightLayer| layer.stale_while_revalidate(secs(60)).settle(secs(2)).tags(|_, _| ["all"]);
+        let cached = CachedPage::new("/item", set).await;
+        let read_all = async || {
+            let reads = (0..1000).map(|page| {
+                let reader = cached.reader.clone();
+                async move { read(&reader, &format!("/page/{page}")).await }
+            });
+            reads.collect::<JoinSet<_>>().join_all().await
+        };
+        read_all().await;
+
+        cached.origin.database.write(300 * MS);
+        cached.layer.handle().expiring().purge_tag("all").await.unwrap();
+        for _ in 0..10 {
+            let start = Instant::now();
+            assert!(read_all().await.iter().all(Option::is_some));
+            assert_eq!(start.elapsed(), Duration::ZERO);
+            sleep(200 * MS).await;
+        }
+        assert_eq!(read_all().await, [Some(1); 1000]);
+    }
 }

@@ -95,25 +95,6 @@ fn total(findings: &[Value], field: &str) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn predicted_offload_ratio_is_that_of_the_mode_on() {
-    for (ttl, stale) in corners([(0, 0), (2, 10), (60, 0)], [(1, 0), (5, 0)]) {
-        let layer =
-            |mode| move |layer: SingleflightLayer| layer.ttl(secs(ttl)).stale_while_revalidate(secs(stale)).mode(mode);
-        let (executions, _) = replay(layer(Mode::On)).await;
-        let (own_executions, findings) = replay(layer(Mode::Shadow)).await;
-
-        let ratio = |executions: f64| 100.0 * (1.0 - executions / REQUESTS as f64);
-        let (measured, predicted) = (ratio(executions as f64), ratio(total(&findings, "executions") as f64));
-        println!(
-            "seed {SEED}, ttl {ttl:>2} s, stale {stale:>2} s: measured {measured:.1} %, predicted {predicted:.1} %"
-        );
-        assert_eq!((own_executions, total(&findings, "requests")), (REQUESTS, REQUESTS as u64));
-        assert!(measured > 5.0 && (measured - predicted).abs() <= 2.0, "{findings:#?}");
-        assert_eq!(total(&findings, "concurrent") + total(&findings, "over_time"), 0, "{findings:#?}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn executions_have_their_reasons() {
     let memory = Memory::new();
     let layer = shadow(&memory).limits(Limits::new().max_body(10)).failure_if(|_, body| body == b"sorry");
@@ -180,4 +161,28 @@ async fn requests_above_the_limit_are_skipped() {
         !metrics.lines().any(|line| line.starts_with("singleflight_waiters ") && !line.ends_with(" 0")),
         "{metrics}"
     );
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn predicted_offload_ratio_is_that_of_the_mode_on() {
+        for (ttl, stale) in corners([(0, 0), (2, 10), (60, 0)], [(1, 0), (5, 0)]) {
+            let layer = |mode| {
+                move |layer: SingleflightLayer| layer.ttl(secs(ttl)).stale_while_revalidate(secs(stale)).mode(mode)
+            };
+            let (executions, _) = replay(layer(Mode::On)).await;
+            let (own_executions, findings) = replay(layer(Mode::Shadow)).await;
+
+            let ratio = |executions: f64| 100.0 * (1.0 - executions / REQUESTS as f64);
+            let (measured, predicted) = (ratio(executions as f64), ratio(total(&findings, "executions") as f64));
+            println!(
+                "seed {SEED}, ttl {ttl:>2} s, stale {stale:>2} s: measured {measured:.1} %, predicted {predicted:.1} %"
+            );
+            assert_eq!((own_executions, total(&findings, "requests")), (REQUESTS, REQUESTS as u64));
+            assert!(measured > 5.0 && (measured - predicted).abs() <= 2.0, "{findings:#?}");
+            assert_eq!(total(&findings, "concurrent") + total(&findings, "over_time"), 0, "{findings:#?}");
+        }
+    }
 }

@@ -68,22 +68,26 @@ async fn visit(attack: &'static str, attackers: usize) -> Report {
     }
 }
 
-/// Fails if one attacker can break the responses to others, or double the work of the service. Prints the effect of more
-/// attackers.
-#[tokio::test(start_paused = true)]
-async fn attackers_have_a_bounded_effect_on_others() {
-    for attack in ["500", "no-store", "panic"] {
-        let mut reports = Vec::new();
-        // More than one attacker is for docs/performance.md.
-        for attackers in [0, 1, 3, 10, 100] {
-            let report = visit(attack, attackers).await;
-            println!("{attackers:3} attackers, {attack:8} {report}");
-            reports.push(report);
-        }
+mod long {
+    use super::*;
 
-        let [calm, one, ..] = &reports[..] else { unreachable!() };
-        assert!(one.executions.broken >= 10, "the attacker has rarely led: {attack}: {one}");
-        assert_eq!(one.wrong, 0, "{attack}: {one}");
-        assert!(one.executions.honest < 2 * calm.executions.honest, "{attack}: {one}, and {calm} without");
+    /// Fails if one attacker can break the responses to others, or double the work of the service. Prints the effect of more
+    /// attackers.
+    #[tokio::test(start_paused = true)]
+    async fn attackers_have_a_bounded_effect_on_others() {
+        for attack in ["500", "no-store", "panic"] {
+            let mut reports = Vec::new();
+            // More than one attacker is for docs/performance.md.
+            for attackers in [0, 1, 3, 10, 100] {
+                let report = visit(attack, attackers).await;
+                println!("{attackers:3} attackers, {attack:8} {report}");
+                reports.push(report);
+            }
+
+            let [calm, one, ..] = &reports[..] else { unreachable!() };
+            assert!(one.executions.broken >= 10, "the attacker has rarely led: {attack}: {one}");
+            assert_eq!(one.wrong, 0, "{attack}: {one}");
+            assert!(one.executions.honest < 2 * calm.executions.honest, "{attack}: {one}, and {calm} without");
+        }
     }
 }

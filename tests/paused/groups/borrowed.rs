@@ -113,35 +113,6 @@ async fn each_replica_runs_the_work_once_after_two_departures() {
     assert_eq!(database.queries(), 2 + 3);
 }
 
-/// Fails if each caller starts a query just before its timeout, if that stays silent, or if a patient caller never has its turn.
-#[tokio::test(start_paused = true)]
-async fn steady_timeouts_cause_no_stampede() {
-    for (replicas, spread, is_down) in [(1, 0, false), (3, 0, false), (3, 30, false), (3, 0, true)] {
-        let server = Server::start();
-        let groups = fleet(&server, |group| group).await;
-        let log = Log::install();
-        let database = Database::default();
-        if is_down {
-            server.kill();
-        }
-        let arrivals = async || {
-            for n in 0..1000 {
-                let patience = SECOND + MS * spread * (n * 7 % 17);
-                spawn(timeout(patience, Borrowed.call(&groups[n as usize % replicas], query(&database, 2 * SECOND))));
-                sleep(20 * MS).await;
-            }
-        };
-
-        arrivals().await;
-        println!("{} queries for 1000 calls in 20 s on {replicas} replicas", database.queries());
-        assert!(database.queries() <= 2 * 20 * replicas);
-        assert!(log.take().iter().any(|line| line.contains("use `run`")));
-
-        let patient = takes(..8 * SECOND, Borrowed.call(&groups[0], query(&database, 2 * SECOND)));
-        assert_eq!(tokio::join!(patient, arrivals()).0, Ok(0));
-    }
-}
-
 /// Fails if each successor times out because it has waited for the one before, although the work fits into a whole timeout.
 #[tokio::test(start_paused = true)]
 async fn chain_of_late_successors_ends() {
@@ -312,5 +283,41 @@ async fn failing_work_releases_the_waiters_after_a_few_rounds() {
         })
         .await;
         assert_eq!(database.queries(), 20);
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if each caller starts a query just before its timeout, if that stays silent, or if a patient caller never has its turn.
+    #[tokio::test(start_paused = true)]
+    async fn steady_timeouts_cause_no_stampede() {
+        for (replicas, spread, is_down) in [(1, 0, false), (3, 0, false), (3, 30, false), (3, 0, true)] {
+            let server = Server::start();
+            let groups = fleet(&server, |group| group).await;
+            let log = Log::install();
+            let database = Database::default();
+            if is_down {
+                server.kill();
+            }
+            let arrivals = async || {
+                for n in 0..1000 {
+                    let patience = SECOND + MS * spread * (n * 7 % 17);
+                    spawn(timeout(
+                        patience,
+                        Borrowed.call(&groups[n as usize % replicas], query(&database, 2 * SECOND)),
+                    ));
+                    sleep(20 * MS).await;
+                }
+            };
+
+            arrivals().await;
+            println!("{} queries for 1000 calls in 20 s on {replicas} replicas", database.queries());
+            assert!(database.queries() <= 2 * 20 * replicas);
+            assert!(log.take().iter().any(|line| line.contains("use `run`")));
+
+            let patient = takes(..8 * SECOND, Borrowed.call(&groups[0], query(&database, 2 * SECOND)));
+            assert_eq!(tokio::join!(patient, arrivals()).0, Ok(0));
+        }
     }
 }

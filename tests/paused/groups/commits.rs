@@ -201,32 +201,6 @@ async fn each_form_waits_one_budget_while_redis_hangs() {
     }
 }
 
-/// Fails if all keys share one budget, or if one late reply makes so many keys pending that everything is purged.
-#[tokio::test(start_paused = true)]
-async fn huge_batch_purges_nothing_else_on_a_slow_redis() {
-    let log = Log::install();
-    let server = Server::start();
-    let proxy = server.proxy();
-    let writer = Group::<usize>::new(proxy.connect().await, "rows");
-    let [reader, ..] = fleet(&server, tagged).await;
-    for key in [0, MANY - 1, MANY] {
-        reader.put(key, &OLD).await.unwrap();
-    }
-
-    proxy.delay(50 * MS);
-    let stall = async {
-        proxy.hang(true);
-        sleep(2 * BUDGET).await;
-        proxy.hang(false);
-    };
-    tokio::join!(writer.write_many(0..MANY, ready(Loaded::Ok(0))), stall).0.unwrap();
-    assert_eq!([read(&reader, 0, NEW).await, read(&reader, MANY - 1, NEW).await], [NEW; 2]);
-
-    sleep(RECOVERY).await;
-    assert_eq!(read(&reader, MANY, NEW).await, OLD);
-    assert!(!log.take().concat().contains("whole cache"));
-}
-
 /// Fails if the keys behind the batch that has failed are lost.
 #[tokio::test(start_paused = true)]
 async fn long_list_is_retried_after_an_outage() {
@@ -250,4 +224,34 @@ async fn backend_that_cannot_purge_is_logged() {
     let group = Group::<usize>::new(FaultyBackend::on(&Memory::new()), "rows");
     Form::Tag.write(&group, ready(Ok(()))).await.unwrap();
     log.assert(&[&["WARN", "`Group::write_tags`"]]);
+}
+
+mod long {
+    use super::*;
+
+    /// Fails if all keys share one budget, or if one late reply makes so many keys pending that everything is purged.
+    #[tokio::test(start_paused = true)]
+    async fn huge_batch_purges_nothing_else_on_a_slow_redis() {
+        let log = Log::install();
+        let server = Server::start();
+        let proxy = server.proxy();
+        let writer = Group::<usize>::new(proxy.connect().await, "rows");
+        let [reader, ..] = fleet(&server, tagged).await;
+        for key in [0, MANY - 1, MANY] {
+            reader.put(key, &OLD).await.unwrap();
+        }
+
+        proxy.delay(50 * MS);
+        let stall = async {
+            proxy.hang(true);
+            sleep(2 * BUDGET).await;
+            proxy.hang(false);
+        };
+        tokio::join!(writer.write_many(0..MANY, ready(Loaded::Ok(0))), stall).0.unwrap();
+        assert_eq!([read(&reader, 0, NEW).await, read(&reader, MANY - 1, NEW).await], [NEW; 2]);
+
+        sleep(RECOVERY).await;
+        assert_eq!(read(&reader, MANY, NEW).await, OLD);
+        assert!(!log.take().concat().contains("whole cache"));
+    }
 }
