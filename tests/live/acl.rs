@@ -1,4 +1,6 @@
 //! Redis users with exactly the documented rights.
+//!
+//! Repeated on: versions.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Flights and locks whose keys move to another server of a cluster, while their replicas are idle otherwise.
+//!
+//! Repeated on: versions.
 
 use tokio::time::{sleep, timeout};
 use tower_singleflight::{LockError, Mutex, backend::Redis};
@@ -174,7 +176,7 @@ async fn cache_survives_the_move_of_the_purges() {
     let stats: String = cluster.servers[0].run(&["INFO", "stats"]).await;
     assert_cache_survives(cluster, async |cluster, key, to| cluster.move_slot(key, to, async || {}).await).await;
 
-    // The tier `servers` runs this on Valkey 9, which can also move a whole slot atomically.
+    // This is repeated on Valkey 9, which can also move a whole slot atomically.
     if stats.contains("cluster_slot_import") {
         assert_cache_survives(Cluster::start(2, 0).await, Cluster::migrate_slot).await;
     }

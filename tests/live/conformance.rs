@@ -1,4 +1,6 @@
 //! Sends the same random commands to the simulated server and to a real one, and compares the replies.
+//!
+//! Repeated on: versions.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use redis::{ConnectionLike, Value};

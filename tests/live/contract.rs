@@ -1,4 +1,6 @@
 //! The contract tests of backends, run against `Redis`.
+//!
+//! Repeated on: versions, topologies.
 
 use crate::support::{Server, patient};
 

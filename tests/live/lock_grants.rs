@@ -1,4 +1,6 @@
 //! Locks in Redis that are passed to waiting callers by a message.
+//!
+//! Repeated on: versions.
 
 use std::time::{Duration, Instant};
 

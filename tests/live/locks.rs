@@ -1,4 +1,6 @@
 //! Lock scripts in Redis, compared with the model.
+//!
+//! Repeated on: versions, managed.
 
 use std::{
     cell::Cell,

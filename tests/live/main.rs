@@ -1,4 +1,6 @@
 //! Tests against real `redis-server` processes. Each test starts its own.
+//!
+//! A module or a test declares itself on which other servers it is repeated: see tests/README.md.
 
 mod acl;
 mod addresses;

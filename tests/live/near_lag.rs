@@ -115,6 +115,8 @@ async fn misses(writer: &Replica, reader: &Replica, proxy: &Proxy, write: Write)
 }
 
 /// The writer is a job that has its lag from a settings file, and no near cache. Both have only the ACL permissions of the last release.
+///
+/// Repeated on: versions.
 #[tokio::test]
 async fn read_on_another_replica_sees_each_write_that_has_returned() {
     let server = Server::start();

@@ -39,6 +39,8 @@ async fn check_names_a_missing_command() {
 }
 
 /// Fails if a script raises an error when it asks whether it may call a command that does not exist.
+///
+/// Repeated on: versions.
 #[tokio::test]
 async fn cache_works_without_info() {
     let server = Server::start_with(&["--rename-command", "INFO", ""]);

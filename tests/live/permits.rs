@@ -1,4 +1,6 @@
 //! The permits of `max_executions` in Redis.
+//!
+//! Repeated on: versions.
 
 use std::time::Duration;
 

@@ -106,6 +106,8 @@ async fn require_replica(server: &Server, is_required: bool) {
 }
 
 /// Fails if the guides are wrong about the versions that apply this setting to scripts.
+///
+/// Repeated on: versions.
 #[tokio::test]
 async fn min_replicas_to_write_stops_scripts_from_redis_7() {
     let server = Server::start_with(&["--min-replicas-to-write", "1"]);

@@ -1,4 +1,6 @@
 //! The Lua scripts: they behave like the model, and need as few keys and round trips as possible.
+//!
+//! Repeated on: versions.
 
 use std::{
     cell::{Cell, RefCell},

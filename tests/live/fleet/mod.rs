@@ -1,6 +1,8 @@
 //! Replicas in separate processes that are killed, paused and stopped while clients wait for them.
 //!
 //! A request can be late for the flight that it should join, so most tests cache the result. `tests/paused` has the exact outcomes and times.
+//!
+//! Repeated on: topologies, managed.
 
 mod bursts;
 mod failing;

@@ -253,6 +253,8 @@ async fn download_needs_no_temporary_directory() {
 }
 
 /// Fails if a stream depends on the role of the node on which it began.
+///
+/// Repeated on: nothing. It starts its own cluster, whatever the topology.
 #[tokio::test]
 async fn download_continues_after_a_planned_failover() {
     within(async {

@@ -1,4 +1,6 @@
 //! The life of a key on two replicas.
+//!
+//! Repeated on: topologies.
 
 use std::time::Duration;
 

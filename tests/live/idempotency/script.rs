@@ -1,4 +1,6 @@
 //! Compares `attempts.lua` with its model, which `Memory` executes.
+//!
+//! Repeated on: versions.
 
 use std::{collections::HashSet, mem::discriminant, time::Duration};
 

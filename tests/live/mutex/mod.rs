@@ -1,6 +1,8 @@
 //! Mutexes on real servers, tested through the public API.
 //!
 //! Leases outlast the tests, so a lock that ends was released. `tests/paused` checks expiry, renewal and the cost of faults.
+//!
+//! Repeated on: managed.
 
 mod contention;
 mod fences;
