@@ -22,29 +22,14 @@ env:
   WHOLE_MATRIX: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '1' || '' }}
 
 jobs:
-  # `.ci/run` takes its tiers from `./test` too, so a new tier needs no change here.
-  plan:
-    runs-on: ubuntu-latest
-    timeout-minutes: 5
-    outputs:
-      tiers: ${{ steps.list.outputs.tiers }}
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - id: list
-        shell: bash
-        run: bash test --list | jq --raw-input --null-input --raw-output '"tiers=\([inputs])"' >>"$GITHUB_OUTPUT"
-
   check:
-    needs: plan
     name: ${{ matrix.name }}
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        name: ${{ fromJSON(needs.plan.outputs.tiers) }}
+        name: [short, servers, models, release]
         include:
           - name: lint
             run: bash .ci/run lint
@@ -66,7 +51,7 @@ jobs:
           key: ${{ matrix.name }}
           workspaces: ${{ matrix.workspaces || '.' }}
       # Prebuilt, and as new as the toolchain. `./test` uses the one on PATH.
-      - if: matrix.name == 'compat'
+      - if: matrix.name == 'release'
         uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks

@@ -1,15 +1,14 @@
 //! `./test` on the machine of a user who is not root, and has none of the servers. Stubs record what it would run.
 
 use std::{
-    collections::BTreeSet,
     env, fs,
-    os::unix::fs::symlink,
+    os::unix::{fs::symlink, process::CommandExt},
+    path::Path,
     process::{Command, Stdio},
 };
 
 /// All that the scripts may use besides the stubs. macOS has each of them.
-const UTILITIES: &str =
-    "awk basename bash dirname env grep ln mkdir mktemp nice rm sed sort tail touch tr uname xargs echo";
+const UTILITIES: &str = "awk bash dirname env grep ln mkdir mktemp nice rm sed sort tail tee touch tr uname xargs echo";
 
 const STUB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/test_command.stub");
 
@@ -47,7 +46,9 @@ fn run_with_installed(installed: &[&str], arguments: &[&str], variables: &[(&str
 
     let mut test = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/test"));
     test.env_clear().env("HOME", home).env("PATH", home).env("TEST_SYSTEM_PREFIX", system);
-    test.envs(variables.iter().copied());
+    test.env("CARGO_TARGET_DIR", home.join("target")).envs(variables.iter().copied());
+    // The stub can kill its process group, which must never be that of this test.
+    test.process_group(0);
     let output = test.args(arguments).stdin(Stdio::null()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     eprintln!("{}", String::from_utf8_lossy(&output.stderr));
@@ -56,56 +57,99 @@ fn run_with_installed(installed: &[&str], arguments: &[&str], variables: &[(&str
     Run { passed: output.status.success(), printed, summary, calls }
 }
 
+fn read(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path)
+}
+
+/// Returns the names of the parts in a summary, in alphabetical order.
+fn parts(summary: &str) -> Vec<&str> {
+    let mut parts: Vec<_> = summary.lines().filter_map(|line| line.strip_prefix("part ")?.split(' ').next()).collect();
+    parts.sort_unstable();
+    parts
+}
+
 /// With `CDPATH`, `cd` prints a directory, which must not pass for a missing program.
 #[test]
 fn short_run_installs_redis_without_root_and_names_what_it_leaves_out() {
     let Run { passed, summary, calls, .. } = run(&[], &[("CDPATH", ".")]);
 
-    assert!(passed && summary.contains("tier smoke     passed"), "{summary}");
+    assert!(passed && summary.contains("part smoke     passed"), "{summary}");
     assert!(calls.lines().all(|call| call.starts_with("cargo test --all-features") || call.starts_with("micromamba")));
-    let last = summary.lines().last().unwrap();
-    assert!(last.starts_with("left out: ") && last.contains(" live ") && !last.contains("smoke"), "{last}");
+    assert!(summary.contains("\nleft out: the sets servers, models and release."), "{summary}");
 }
 
-/// Fails if a test falls between `./test` and `./test rest`, which together are the tests of CI.
+/// Fails if a test falls between the sets.
 #[test]
-fn rest_runs_the_long_loads_that_a_short_run_skips() {
-    let [short, rest, full] = [&["--no-install"][..], &["--no-install", "rest"], &["--no-install", "full"]]
-        .map(|arguments| run(arguments, &[]));
-    assert!(short.summary.contains("and long loads"), "{}", short.summary);
+fn models_run_the_long_loads_that_a_short_run_skips() {
+    let [short, models] = ["short", "models"].map(|set| run(&["--no-install", set], &[]).calls);
+    let skipping = short.lines().find(|call| call.ends_with(" -- --skip long::")).expect(&short);
 
-    for target in ["--lib", "--test it", "--test paused"] {
-        let command = format!("cargo test --all-features {target}");
-        let [skipped, selected, none] = [&short, &rest, &full]
-            .map(|run| run.calls.lines().find_map(|call| call.strip_prefix(&command)).expect(target));
+    assert!(models.lines().any(|call| call == skipping.replace("--skip ", "")), "{models}");
+}
 
-        assert!(skipped.contains(" --skip=overload:: "), "{skipped}");
-        assert_eq!((selected, none), (&*skipped.replace("--skip=", ""), ""));
+/// Fails if CI or the table of commands lacks a part of `./test full`.
+#[test]
+fn full_run_consists_of_the_sets_of_ci() {
+    const SETS: [&str; 4] = ["short", "servers", "models", "release"];
+    let full = run(&["--no-install", "full"], &[]).summary;
+    let each = SETS.map(|set| run(&["--no-install", set], &[]).summary).concat();
+    assert_eq!(parts(&full), parts(&each));
+
+    assert!(read(".github/workflows/ci.yml").contains(&format!("name: [{}]", SETS.join(", "))));
+    assert!(read(".ci/run").contains(&format!("others=({})", SETS[1..].join(" "))));
+    for part in parts(&full) {
+        assert!(read("tests/README.md").contains(&format!("\n| `{part}` |")), "tests/README.md lacks `{part}`");
     }
 }
 
-/// The GitHub workflow starts a job for each line.
+/// Fails if a target with `test = false`, which `cargo test` leaves out, belongs to no set.
 #[test]
-fn list_names_the_tiers_of_a_full_run() {
-    let Run { printed, .. } = run(&["--list"], &[]);
-    let listed = BTreeSet::from_iter(printed.lines());
-    let Run { summary, .. } = run(&["--no-install", "full"], &[]);
+fn every_target_outside_cargo_test_is_run_by_a_script() {
+    let scripts = (read("test") + &read("tests/compat/run")).replace('\n', " ");
+    let manifest = read("Cargo.toml");
+    let targets = manifest.split("\n[").filter_map(|table| table.strip_prefix("[test]]\nname = \""));
+    let left_out: Vec<_> = targets.filter(|table| table.contains("\ntest = false")).collect();
 
-    assert_eq!(listed, summary.lines().filter_map(|line| line.strip_prefix("tier ")?.split(' ').next()).collect());
-    for tier in listed {
-        assert!(include_str!("../README.md").contains(&format!("\n| `{tier}` |")), "tests/README.md lacks `{tier}`");
+    assert!(!left_out.is_empty());
+    for name in left_out.iter().filter_map(|table| table.split('"').next()) {
+        assert!(scripts.contains(&format!("--test {name} ")), "no set runs `{name}`");
     }
+}
+
+#[test]
+fn live_tests_are_repeated_where_they_declare_it() {
+    let installed = ["sbin/redis-server", "sbin/redis-server-6.2", "sbin/valkey-server-9"];
+    let Run { passed, summary, calls, .. } = run_with_installed(&installed, &["--no-install", "servers"], &[]);
+    assert!(passed, "{summary}");
+
+    // A module, a directory, a single test, and a test that overrides its module.
+    let (module, directory) = (" contract:: ", " fleet:: ");
+    let test = " other_servers::cache_works_without_info ";
+    let exception = " --skip=fleet::streams::download_continues_after_a_planned_failover ";
+    for (server, wanted, unwanted) in [
+        ("redis-server-6.2", &[module, test][..], &[directory][..]),
+        ("valkey-server-9", &[module, test], &[directory]),
+        ("cluster", &[module, directory, exception], &[test]),
+        ("sentinel", &[module, directory, exception], &[test]),
+        ("managed", &[directory, exception], &[module, test]),
+    ] {
+        let call = calls.lines().find(|call| call.starts_with(&format!("on {server}: "))).expect(server);
+
+        assert!(wanted.iter().all(|filter| call.contains(filter)), "{call}");
+        assert!(!unwanted.iter().any(|filter| call.contains(filter)), "{call}");
+    }
+    assert_eq!(calls.lines().filter(|call| call.starts_with("on ")).count(), 5, "a variable outlasts its part");
 }
 
 #[test]
 fn sudo_runs_only_with_consent() {
     for variables in [&[][..], &[("CI", "true")]] {
-        let Run { summary, calls, .. } = run(&["live"], variables);
-        assert!(summary.contains("skipped: needs chromedriver nginx promtool varnishd\n"), "{summary}");
+        let Run { summary, calls, .. } = run(&["servers"], variables);
+        assert!(summary.contains("skipped: needs promtool chromedriver nginx varnishd\n"), "{summary}");
         assert!(!calls.contains("sudo") && !calls.contains("apt-get"), "{calls}");
     }
 
-    let Run { passed, calls, .. } = run(&["live", "--install"], &[]);
+    let Run { passed, calls, .. } = run(&["servers", "--install"], &[]);
     assert!(!passed, "the stub installs nothing");
     assert!(calls.lines().any(|call| call.starts_with("sudo") && call.contains("prometheus")), "{calls}");
     assert!(!calls.contains("systemctl"), "{calls}");
@@ -115,33 +159,54 @@ fn sudo_runs_only_with_consent() {
 #[test]
 fn servers_off_the_path_count_only_if_installed() {
     let debian = ["sbin/nginx", "sbin/varnishd", "lib/postgresql/15/bin/initdb"];
-    for (installed, of_live, of_postgres) in [
-        (&debian[..], "chromedriver promtool redis-cli redis-server", "redis-server"),
-        (&[], "chromedriver nginx promtool redis-cli redis-server varnishd", "initdb redis-server"),
+    for (installed, of_live, of_stacks) in [
+        (&debian[..], "redis-server redis-cli promtool chromedriver", "redis-server"),
+        (&[], "redis-server redis-cli promtool chromedriver nginx varnishd", "redis-server initdb"),
     ] {
-        let Run { summary, .. } = run_with_installed(installed, &["--no-install", "live", "postgres"], &[]);
+        let Run { summary, .. } = run_with_installed(installed, &["--no-install", "servers"], &[]);
 
-        assert!(summary.contains(&format!("tier live      skipped: needs {of_live}\n")), "{summary}");
-        assert!(summary.contains(&format!("tier postgres  skipped: needs {of_postgres}\n")), "{summary}");
+        assert!(summary.contains(&format!("part live      skipped: needs {of_live}\n")), "{summary}");
+        assert!(summary.contains(&format!("part stacks    skipped: needs {of_stacks}\n")), "{summary}");
     }
 }
 
 #[test]
-fn tier_without_its_program_is_skipped_and_fails_only_in_ci() {
+fn part_without_its_program_is_skipped_and_fails_only_in_ci() {
     for (ci, passes) in [("", true), ("true", false)] {
-        let Run { passed, summary, calls, .. } = run(&["--no-install", "smoke", "lib"], &[("CI", ci)]);
+        let Run { passed, summary, calls, .. } = run(&["--no-install"], &[("CI", ci)]);
 
-        assert!(summary.contains("tier smoke     skipped: needs redis-server"), "{summary}");
-        assert_eq!((passed, &*calls), (passes, "cargo test --all-features --lib\n"));
+        assert!(summary.contains("part smoke     skipped: needs redis-server"), "{summary}");
+        assert!(summary.contains("part doc       passed") && !calls.contains("smoke"), "{summary}");
+        assert_eq!(passed, passes);
     }
 }
 
 #[test]
-fn failing_tier_fails_the_run_in_either_lane() {
-    for (failing, other) in [("lib", "models"), ("models", "lib")] {
-        let Run { passed, summary, .. } = run(&["lib", "models"], &[("FAILING_TIER", failing)]);
+fn failing_part_fails_the_run_in_either_lane_and_hides_no_other() {
+    for (arguments, failing, others) in
+        [("--skip long::", "tests", ["doc", "models"]), ("--package models", "models", ["long", "tests"])]
+    {
+        let Run { passed, summary, .. } = run(&["--no-install", "short", "models"], &[("FAILING", arguments)]);
 
-        assert!(!passed && summary.contains(&format!("tier {failing:9} FAILED")), "{summary}");
-        assert!(summary.contains(&format!("tier {other:9} passed")), "{summary}");
+        assert!(!passed && summary.contains(&format!("part {failing:9} FAILED")), "{summary}");
+        assert!(others.iter().all(|other| summary.contains(&format!("part {other:9} passed"))), "{summary}");
     }
+}
+
+#[test]
+fn killed_background_set_fails_the_run() {
+    let killed = [("KILLED", "test --profile models --package models")];
+    let Run { passed, summary, .. } = run(&["--no-install", "short", "models"], &killed);
+
+    assert!(!passed && summary.contains("part models    FAILED without a result"), "{summary}");
+}
+
+#[test]
+fn unknown_set_and_help_run_nothing() {
+    let Run { passed, calls, .. } = run(&["live"], &[]);
+    assert!(!passed && calls.is_empty(), "{calls}");
+
+    let Run { passed, printed, calls, .. } = run(&["--help"], &[]);
+    assert!(calls.is_empty(), "{calls}");
+    assert!(passed && printed.starts_with("usage: ") && printed.ends_with("each part alone.\n"), "{printed}");
 }
