@@ -139,7 +139,7 @@ async fn load(server: &Server, commands: &str) {
 
     let mut cli = Program::new("redis-cli");
     cli.args(["-p", &server.port().to_string()]).stdin(input);
-    let output = cli.output().expect("redis-cli is missing: run `./test compat`, which installs it");
+    let output = cli.output().expect("redis-cli is missing: run `./test release`, which installs it");
 
     let replies = String::from_utf8_lossy(&output.stdout);
     let is_accepted = |reply: &str| reply == "OK" || reply.parse::<u32>().is_ok();

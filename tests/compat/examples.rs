@@ -58,7 +58,7 @@ async fn released_flags_and_routes_exist() {
         if flags.is_empty() {
             continue;
         }
-        // These are not built with the others, because they need sqlx. The tier `postgres` runs them.
+        // These are not built with the others, because they need sqlx. `./test servers` runs them.
         let needs_sqlx = matches!(name, "blog" | "payments");
         let accepted = if needs_sqlx { declared_flags(&current) } else { flags_in_help(name).await };
         let removed: Vec<_> = flags.difference(&accepted).collect();

@@ -1,4 +1,4 @@
-//! The promises of `docs/stability.md` that only running code can show. `api/` checks the others, and `./test compat` runs both.
+//! The promises of `docs/stability.md` that only running code can show. `api/` checks the others, and `./test release` runs both.
 //!
 //! What these tests expect is what the release does. If one fails, change the crate, or list the break in `breaks.rs`.
 

@@ -390,7 +390,7 @@ fn wrong_address_is_an_error_without_the_password() {
     assert!(!format!("{settings:?} {:?}", settings.connect_lazy().unwrap_err()).contains("s3cret"));
 }
 
-/// The guides write a duration as `0`, and extract an optional extension. The tier `minimal` fails here if a dependency is too old for that.
+/// The guides write a duration as `0`, and extract an optional extension. `tests/minimal` fails here if a dependency is too old for that.
 #[tokio::test(start_paused = true)]
 async fn handler_sees_a_recent_write_unless_settle_is_zero() {
     for (settle, expected) in [("10s", "true"), ("0", "false")] {

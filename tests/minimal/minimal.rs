@@ -1,4 +1,4 @@
-//! The tests of settings from the tier `it`, for `tests/scripts/outside minimal`.
+//! The tests of settings from `tests/it`, for `tests/scripts/outside minimal`.
 
 #![allow(dead_code, unused_imports, reason = "the other tests of `it` use the rest of their helpers")]
 

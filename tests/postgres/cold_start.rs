@@ -1,6 +1,6 @@
 //! Four replicas request cold keys, each on two of them, from a PostgreSQL that has hardly more connections than the limit.
 //!
-//! `./test postgres` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
+//! `./test servers` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
 
 use std::{
     collections::{BTreeSet, HashMap},

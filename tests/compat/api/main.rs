@@ -51,7 +51,7 @@ fn semver_checks(released: &Path, current: &Path) -> Option<String> {
     check.args(["semver-checks", "--release-type", "minor"]);
     check.arg("--baseline-rustdoc").arg(released).arg("--current-rustdoc").arg(current);
 
-    let output = check.output().expect("cargo-semver-checks is missing: run `./test compat`, which installs it");
+    let output = check.output().expect("cargo-semver-checks is missing: run `./test release`, which installs it");
     (!output.status.success()).then(|| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 

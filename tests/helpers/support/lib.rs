@@ -1,8 +1,8 @@
 //! What the tests and benchmarks share: private Redis servers, a proxy that counts and disturbs their traffic, the examples as processes,
 //! and clients for them.
 //!
-//! This package must not depend on `tower-singleflight`. It is a dev-dependency of that crate, so it would enable its features in the tiers
-//! that test without them, and `cargo test --lib` would compile the crate twice. Helpers that need the crate are in `tests/live/support`
+//! This package must not depend on `tower-singleflight`. It is a dev-dependency of that crate, so it would enable its features in the tests
+//! that run without them, and `cargo test --lib` would compile the crate twice. Helpers that need the crate are in `tests/live/support`
 //! and `tests/helpers/histories`.
 
 #[cfg(feature = "examples")]

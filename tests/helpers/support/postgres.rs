@@ -54,7 +54,7 @@ impl Postgres {
         let directory = TempDir::new().unwrap();
         let created =
             command("initdb", directory.path()).args(["--no-sync", "--auth=trust", "--username=shop"]).status();
-        assert!(created.expect("PostgreSQL is installed: run `./test postgres`").success());
+        assert!(created.expect("PostgreSQL is installed: run `./test servers`").success());
 
         fs::write(directory.path().join("postgresql.auto.conf"), settings).unwrap();
         Self::serve(directory, max_connections)

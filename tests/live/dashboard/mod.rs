@@ -55,7 +55,8 @@ fn selectors(expression: &str) -> Vec<String> {
 fn alerts_fire_only_after_their_fault() {
     let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/live/dashboard/alerts.yml");
     for args in [["check", "rules", ALERTS], ["test", "rules", tests]] {
-        let output = Command::new("promtool").args(args).output().expect("prometheus is installed: run `./test live`");
+        let output =
+            Command::new("promtool").args(args).output().expect("prometheus is installed: run `./test servers`");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
     }
 }

@@ -44,7 +44,9 @@ impl Prometheus {
         let mut process = match spawned {
             Ok(process) => process,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                panic!("prometheus is missing: run `./test live`, which installs it, or `apt-get install prometheus`")
+                panic!(
+                    "prometheus is missing: run `./test servers`, which installs it, or `apt-get install prometheus`"
+                )
             }
             Err(error) => panic!("prometheus cannot be started: {error}"),
         };
