@@ -67,6 +67,9 @@
 //! - `contract`: a [test suite](backend::contract) for [custom backends](backend#custom-backends).
 //! - `full`: all features except `tls-native`.
 //!
+//! Features whose names start with `__` are internal. Like hidden items and the concrete type of an error's `source`,
+//! they can change in any release.
+//!
 //! # Third-party types in the public API
 //!
 //! Your application must use the same major version of these crates.

@@ -187,6 +187,9 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// because a live replica keeps renewing it, even while the work blocks its runtime. Leases last longer while a process has
     /// thousands of flights.
     ///
+    /// Raise it if your processes can pause for longer, because another replica takes over from a paused leader and
+    /// runs the work again.
+    ///
     /// # Panics
     ///
     /// If it is shorter than 10 ms.

@@ -89,8 +89,10 @@ impl Limits {
     /// response serves everyone waiting. Default: 60 s. That happens much sooner if [clients give up and
     /// retry](crate::docs::how_it_works#when-a-leader-dies-or-hangs).
     ///
+    /// Set it above the time that your slowest handler takes, or that handler can run a second time.
+    ///
     /// The client whose request hangs keeps waiting for its own response, and the request keeps its permit of `max_executions`.
-    /// A timeout outside the layer ends only the wait, so add [one inside it](crate::docs::layers#timeouts) too.
+    /// To end that request, add [a timeout inside the layer](crate::docs::layers#timeouts).
     ///
     /// A background refresh is cancelled after this time or 60 s, whichever is longer.
     ///
@@ -108,6 +110,9 @@ impl Limits {
     /// If only the process dies, a waiting replica takes over in less than a second. A live leader keeps renewing its
     /// lease, so the inner service may take longer than this. Leases last longer while a process has thousands of
     /// flights.
+    ///
+    /// Raise it if your processes can pause for longer, because another replica takes over from a paused leader and
+    /// runs the work again.
     ///
     /// # Panics
     ///
@@ -167,6 +172,9 @@ impl Limits {
     /// When less than [`max_body`](Self::max_body) remains, new cache misses count as an [overload](Self::overload). A
     /// body that no longer fits is shared but not cached. The allocator may keep memory after a peak, so the process
     /// does not always shrink.
+    ///
+    /// In a small container, lower this budget and [`max_spooled`](Self::max_spooled), because the defaults allow over
+    /// 512 MiB of memory and 1 GiB of temporary files.
     ///
     /// # Panics
     ///

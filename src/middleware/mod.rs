@@ -160,7 +160,8 @@
 //! 4. Switch on route by route, with a clone of the layer and a flag for each. Enable
 //!    [`verify`](SingleflightLayer::verify) too, because shadow mode has checked only the pages that were read.
 //!
-//! To roll back, [set the mode](Handle::set_mode) to `Off` in every process. If wrong responses were cached, also call
+//! To roll back, [set the mode](Handle::set_mode) to `Off` in every process. A clone that was given its own `mode`, as
+//! in step 4, has its own switch, so turn off each such clone too. If wrong responses were cached, also call
 //! [`Handle::purge_all`], or they will be served again when you switch back on. Do not remove the layer while any
 //! replica is in the mode `On`, because a replica without the layer invalidates nothing.
 //!

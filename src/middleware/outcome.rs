@@ -116,6 +116,9 @@ pub enum BypassReason {
     /// The request has a new value in a header of its [key](super::RequestKey) whose values never repeat.
     UniqueHeader,
     /// The request is a [health check or a scrape](crate::docs::keys#health-checks), which each replica answers itself.
+    ///
+    /// If the host is an IP address or `localhost`, that includes conventional paths such as `/status`, `/api/status`,
+    /// `/ping` and `/health/db`, so a page with such a path is not cached there.
     Probe,
 }
 

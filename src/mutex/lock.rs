@@ -404,6 +404,9 @@ impl Mutex {
     /// This makes it less likely that a failover loses the lock, but cannot rule it out, because a replica that has not
     /// acknowledged the lease may still be promoted. Independent nodes do prevent it. A node with too few replicas counts as
     /// failed. Redis waits for them for up to 7.5 % of the [TTL](Self::ttl), on a separate connection.
+    ///
+    /// To survive a failover, `min_replicas(1)` needs two Redis replicas, because a promoted replica that has none of
+    /// its own can neither grant nor renew the lock.
     #[must_use]
     pub fn min_replicas(self, replicas: u32) -> Self {
         self.set(|config| config.key.min_replicas = replicas)

@@ -54,7 +54,9 @@ impl Redis {
     ///
     /// `application` is your application's namespace on this Redis. Replicas with the same name share responses, so different
     /// applications need different names. Database numbers are isolated too, so staging can use `/1` beside production
-    /// on `/0`, but ACLs cannot restrict a user to one database.
+    /// on `/0`, but ACLs cannot restrict a user to one database. On
+    /// [Redis Cloud](crate::backend::redis#managed-services), the database number has no effect, so each environment
+    /// needs its own application name.
     ///
     /// # TLS
     ///
@@ -174,6 +176,9 @@ impl RedisBuilder {
 
     /// Sets the timeout for each connection attempt. Default: 2 s.
     ///
+    /// It also limits the wait for a [credentials provider](Self::credentials), so raise it if the provider or the
+    /// network is slow.
+    ///
     /// # Panics
     ///
     /// Panics if it is zero.
@@ -188,6 +193,9 @@ impl RedisBuilder {
     /// The budget applies to each reply, and a request waits for at most twice the budget in total. Time during which the runtime
     /// is too busy to read a reply does not count. A reply that is large, or queued behind large replies or a long pipeline, gets
     /// three times the budget, and longer while its own bytes are arriving.
+    ///
+    /// On a slow network, raise [`command_timeout`](Self::command_timeout) and
+    /// [`transfer_timeout`](Self::transfer_timeout) together with the budget.
     ///
     /// # Panics
     ///
@@ -339,6 +347,8 @@ impl RedisBuilder {
     /// answer. A copy is served within its own TTL and stale windows, and for at most `ttl` after it was last known to be
     /// current. Invalidations and purges on this replica apply immediately, but **those on other replicas go unnoticed for up to
     /// `ttl`**. [`verify`](crate::SingleflightLayer::verify) shortens that delay for popular responses.
+    /// Set `ttl` to the longest such delay that you can accept, because a longer `ttl` keeps more load off the
+    /// database.
     ///
     /// After reconnecting, the replica discards its copies, because it may have missed invalidations. On a cluster, it
     /// keeps them until all primaries answer again. If Redis comes back empty or from a snapshot, the cache is

@@ -162,6 +162,8 @@ impl GrpcSingleflightLayer {
     ///
     /// By default, if no clone of a server's layer has this setting or a rule, each method that none of them shares is a write, except health
     /// checks and reflection. That needs `Redis` or `Memory`, and does not apply with [`outgoing`](Self::outgoing).
+    /// Under that default, anyone who may call a method that is not shared can empty the cache, so name the writes on a
+    /// server that is open to untrusted clients.
     ///
     /// The client receives the call's status only after the purge, unless the call is [refused](crate::docs::invalidation#which-writes-count).
     /// If the client leaves or its deadline passes, the call ends as it does without the layer, and its

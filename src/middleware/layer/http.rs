@@ -420,6 +420,9 @@ impl<M> SingleflightLayer<M> {
     }
 
     /// Adds a `Cache-Status` header (RFC 9211) to responses, with the layer's name and the reason for any bypass. Default: off.
+    ///
+    /// A `hit` with a negative `ttl` is a stale response, which is served while one replica refreshes it, or in place
+    /// of an error.
     pub fn cache_status(self, cache_status: bool) -> Self {
         self.set(|config| config.cache_status = CacheStatus::new(&config.keys.layer).filter(|_| cache_status))
     }

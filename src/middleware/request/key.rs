@@ -76,6 +76,9 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// - the headers with which htmx, Turbo, Inertia and similar libraries request a page fragment;
 /// - headers with `_` or `.` in their name, because some servers treat those characters as `-`.
 ///
+/// Because these headers are in the key, a client that forges one of them, such as `X-Forwarded-Host`, cannot poison
+/// the responses of other clients.
+///
 /// Query parameters that the key ignores are also ignored in a forwarded copy of the URI, such as `X-Envoy-Original-Path`.
 ///
 /// **Page fragments.** These headers of frontend libraries stay in the key with `trust_vary`:

@@ -113,6 +113,9 @@ impl HttpCaching {
     }
 
     /// Caps the lifetime that a response may declare. Default: one day.
+    ///
+    /// To save memory in Redis, lower this cap, [`max_stale`](Self::max_stale) and
+    /// [`revalidation_window`](Self::revalidation_window), which together limit how long a response is kept.
     pub fn max_ttl(self, max_ttl: Duration) -> Self {
         Self { max_ttl, ..self }
     }
@@ -225,6 +228,9 @@ impl HttpCaching {
     ///
     /// Clients can then force an execution, and every browser reload reaches the origin. `no-store` and `only-if-cached` are
     /// always honoured.
+    ///
+    /// A forced execution counts against [`max_executions`](crate::SingleflightLayer::max_executions), even without
+    /// `limit_bypassed`.
     pub fn request_directives(self, request_directives: bool) -> Self {
         Self { request_directives, ..self }
     }
