@@ -257,7 +257,7 @@ pub(crate) struct Arrival {
     pub(crate) is_complete: bool,
 }
 
-/// A stored value with its age. A `HitReader` returns only fresh values.
+/// A stored value with its age. The engine returns only fresh values as hits.
 #[derive(Clone)]
 pub(crate) struct Hit<T> {
     pub(crate) value: T,

@@ -6,7 +6,7 @@ mod diagnostics;
 mod links;
 mod source;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs, path::Path};
 
 use self::source::{Source, Use};
 
@@ -59,6 +59,31 @@ fn layers_and_groups_meet_only_in_the_engine() {
         assert!(!may_use("engine", user), "`engine` may use `{user}`");
         assert!(!may_use(user, other), "`{user}` may use `{other}`");
     }
+}
+
+/// Fails if the engine's code names a part of HTTP in an identifier or a text. Its comments may give examples from layers.
+#[test]
+fn engine_names_nothing_of_http() {
+    let mut wrong = Vec::new();
+    for path in source::files(Path::new("src/engine")) {
+        let text = fs::read_to_string(source::root().join(&path)).unwrap();
+        for code in text.lines().map(|line| line.split("//").next().unwrap_or_default()) {
+            let names_http =
+                ["http", "grpc", "route", "header", "cookie"].iter().any(|it| code.to_lowercase().contains(it));
+            wrong.extend(names_http.then(|| format!("{}: {}", path.display(), code.trim())));
+        }
+    }
+    assert!(wrong.is_empty(), "move this to `middleware`:\n{}\n", wrong.join("\n"));
+}
+
+/// Fails if ARCHITECTURE.md leads its reader to a file that has moved.
+#[test]
+fn architecture_names_existing_files() {
+    let (text, _) = include_str!("../../ARCHITECTURE.md").split_once("\n## Modules").unwrap();
+    let (_, paths) = text.split_once("\n## ").unwrap();
+    let paths: Vec<_> = ticked(paths).filter(|name| name.contains('/') && !name.contains(' ')).collect();
+    let missing: Vec<_> = paths.iter().filter(|path| !source::root().join("src").join(path).exists()).collect();
+    assert!(paths.len() > 20 && missing.is_empty(), "{missing:?} of {} paths", paths.len());
 }
 
 /// Fails if a file matches on a verdict, where a `_ =>` or a `!= Removed` would serve a new variant.

@@ -1,4 +1,4 @@
-//! Each kind of write, in each state of its delivery, against each use of a result. `ARCHITECTURE.md` summarises the tables.
+//! Each kind of write, in each state of its delivery, against each use of a result. `docs/internals/engine.md` summarises the tables.
 
 use tokio::time::advance;
 
