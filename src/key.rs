@@ -169,8 +169,9 @@ impl Key {
     #[cfg(feature = "redis")]
     pub(crate) fn copy_hashes(&self, equal: &Self) {
         debug_assert_eq!(self, equal);
-        self.0.sha256.get_or_init(|| *equal.sha256());
-        self.primary().0.sha256.get_or_init(|| *equal.primary().sha256());
+        // Not inside `get_or_init`: two variants that one request has derived share their primary key, whose cell would wait for itself.
+        let _ = self.0.sha256.set(*equal.sha256());
+        let _ = self.primary().0.sha256.set(*equal.primary().sha256());
     }
 }
 

@@ -34,5 +34,6 @@ mod strict;
 mod sweeps;
 mod trimming;
 mod undelivered;
+mod variants;
 mod verify;
 mod waiting_callers;
