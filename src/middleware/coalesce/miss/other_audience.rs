@@ -1,6 +1,6 @@
 //! A miss whose key another audience may use. It moves to a [place](crate::middleware::request::places) of its own.
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use super::steps::{Miss, Next, SignOfAudience, Step};
 use crate::{
@@ -32,7 +32,7 @@ pub(super) async fn meet_audience(miss: &mut Miss<'_>, sign: SignOfAudience) -> 
         SignOfAudience::Response(submission, stored, source) => {
             let key = submission.key.clone();
             avoid(miss, &key, &stored);
-            if let Err(own) = miss.reclaim(submission).await {
+            if let ControlFlow::Break(own) = miss.reclaim(submission).await {
                 return own;
             }
             expect_inner_layer(miss, key, stored, source);

@@ -251,9 +251,9 @@ impl<'a> Miss<'a> {
             return self.reply(stored_to_response(&context.config, stored, source));
         }
         match Box::pin(self.reclaim(submission)).await {
-            Ok(()) if is_own_variant => Detour::Validate(stored).into(),
-            Ok(()) => Step::Continue(Next::Variant),
-            Err(own) => own,
+            ControlFlow::Continue(()) if is_own_variant => Detour::Validate(stored).into(),
+            ControlFlow::Continue(()) => Step::Continue(Next::Variant),
+            ControlFlow::Break(own) => own,
         }
     }
 
@@ -319,13 +319,13 @@ impl<'a> Miss<'a> {
     }
 
     /// Takes the request back after a response that is of no use to it. If a refresh or a hedged flight has sent the request, its own
-    /// response is the only one that it can have, and the error is the step with that response.
-    pub(super) async fn reclaim(&mut self, mut submission: Submission) -> Result<(), Step> {
+    /// response is the only one that it can have, and this breaks with that response.
+    pub(super) async fn reclaim(&mut self, mut submission: Submission) -> ControlFlow<Step> {
         self.request = submission.request.reclaim();
         if self.request.is_some() {
-            return Ok(());
+            return ControlFlow::Continue(());
         }
-        Err(match (&mut submission.own_answer).await {
+        ControlFlow::Break(match (&mut submission.own_answer).await {
             Ok(own) => self.reply_with_own(own, Outcome::Led, None),
             Err(_) => Step::Break(Ok(bad_gateway())),
         })
