@@ -1,7 +1,7 @@
 //! A request that no hit has answered. A plain miss reads its variant, joins or leads the flight of that key, and receives the answer.
 //!
 //! This file has the order, and [`steps`] the steps. Everything else is a [`Detour`](steps::Detour), which a plain miss never takes.
-//! Rare steps are boxed, because the future of every waiting request has room for the largest one.
+//! Steps other than the wait for the flight are boxed, because the future of every waiting request has room for the largest one.
 
 pub(super) mod detour;
 mod other_audience;
@@ -49,7 +49,7 @@ async fn try_variant(miss: &mut Miss<'_>) -> Step {
     let (submission, work) = miss.submit(variant);
     let exit = detour::exit_from_queue(miss, &submission);
     match or_exit(miss.join_or_lead(&submission, read, work), exit).await {
-        Ok(joined) => miss.receive(submission, joined).await,
+        Ok(joined) => Box::pin(miss.receive(submission, joined)).await,
         Err(exit) => Detour::LeftQueue(exit).into(),
     }
 }
