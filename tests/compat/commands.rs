@@ -1,6 +1,11 @@
 //! The commands that a test sends to a replica, and their replies.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+/// The `near_cache_lag` of a replica with `--lag`.
+pub const LAG: Duration = Duration::from_millis(500);
 
 /// Names and values of headers.
 pub type Lines = Vec<(String, String)>;
@@ -83,7 +88,7 @@ pub enum Command {
 pub enum Layer {
     /// Caches for a day.
     Plain,
-    /// Leaves it to its version what a write invalidates.
+    /// Has no rules, so a write invalidates all its responses. The writes of the other layers invalidate their own URI.
     DefaultReach,
     /// Has no TTL, so only waiting requests share a response.
     Uncached,
@@ -135,8 +140,6 @@ pub enum Layer {
     GuardedAndLimited,
     /// Has `settle` and a stale window. Its writes expire responses, so a provisional response keeps that window.
     Provisional,
-    /// Is in shadow mode on `/items/{id}`, and has a rule for that route and a `settle` of 3 s.
-    Audited,
     /// Wraps a client.
     Outgoing,
     /// Wraps a client, and has a `message_key`.
@@ -145,6 +148,8 @@ pub enum Layer {
     Audience(Audience),
     /// Caches for between half a day and a day.
     Jittered,
+    /// Has the request's headers in its key. The other layers trust `Vary`.
+    DefaultKey,
 }
 
 /// One of several programs whose layers have the same name.
@@ -275,6 +280,8 @@ pub enum Key {
     ForErrors(u64),
     /// A number, in the group of `RunSettling`.
     Settling(u64),
+    /// A number, in a group that caches for decades.
+    Lasting(u64),
 }
 
 /// A value of the group.

@@ -15,10 +15,10 @@ use crate::{
     commands::{Command, Held},
     fixture::Fixture,
     fleet::MixedFleet,
-    journal, nesting,
+    journal, lasting, nesting,
     observe::until,
     process::{Replica, Version},
-    release, samples, unfinished,
+    release, samples, unfinished, writers,
 };
 
 /// Stands for the id of the server's process, which the list of purges contains. Replicas take another id for a restart from a snapshot,
@@ -26,8 +26,8 @@ use crate::{
 const RUN_ID: &str = "<run_id>";
 
 /// Fails if a key, a record, a response, the list of purges, a lock, an idempotency key, a fingerprint, a pool of permits, the tag of
-/// a rule, a window, an expiry, the journal, a depth, a provisional mark, the note of an inner layer or an audience changes its name or
-/// its format.
+/// a rule, a window, an expiry, the journal, a depth, a provisional mark, the note of an inner layer, an audience, a lasting key, the
+/// list of writers or a recorded lag changes its name or its format.
 #[tokio::test]
 async fn each_fixture_opens_whole() {
     for fixture in Fixture::ALL {
@@ -49,6 +49,8 @@ async fn record() -> String {
     samples::write(&replica).await;
     journal::write(&replica, &server).await;
     nesting::write_note(&replica, &server).await;
+    lasting::write_job(&replica).await;
+    let _writer = writers::start_writer(Version::Release, &server).await;
 
     assert!(replica.ask::<bool>(Command::TryPrefixedLock).await);
     // A lock with a holder, and a caller in its queue.
@@ -56,9 +58,12 @@ async fn record() -> String {
     let _waiter = replica.ask::<Held>(Command::Lock { token: "waiter".into() });
     until(true, async || crate::fleet::is_queued(&server, "waiter").await).await;
 
+    let lags = writers::lags_of(Version::Release).await;
+
     // This comes last, because its notes expire within seconds.
     let fleet = MixedFleet::start([Version::Release; 2], from_ref(&server), &server.url(), &[]).await;
     fleet.leave_work_unfinished().await;
+    writers::put_lags(&server, &lags).await;
     dump(&server).await
 }
 
@@ -67,17 +72,25 @@ async fn assert_open(commands: &Path, fixture: Fixture) {
     let server = Server::start_with(&[]);
     let commands = fs::read_to_string(commands).expect("`tests/compat/run record` makes the fixture");
     load(&server, &commands).await;
+    // Otherwise each write below would wait for them.
+    let lags = writers::take_lags(&server).await;
     let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
 
-    samples::assert_open(&checkout, fixture, Version::Release).await;
+    samples::assert_open(&checkout, fixture).await;
     if fixture >= Fixture::Rules {
         journal::assert_open(&checkout, &server).await;
     }
     if fixture.has_marked_pages() {
         nesting::assert_note_opens(&checkout).await;
     }
-    if fixture >= Fixture::Release {
+    if fixture >= Fixture::Flights {
         unfinished::assert_open(&checkout).await;
+    }
+
+    if fixture >= Fixture::Release {
+        writers::assert_lost_writer_is_purged(&checkout, &server).await;
+        writers::assert_write_waits(&checkout, &server, &lags).await;
+        lasting::assert_open(&checkout, &server).await;
     }
 
     // A pool under another name would give a limit twice its permits during a deploy.

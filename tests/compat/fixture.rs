@@ -13,12 +13,14 @@ pub enum Fixture {
     Depths,
     /// From this one on, pages record their whole access. Earlier pages are misses.
     Audiences,
+    /// The last one of version 0.1.
+    Flights,
     Release,
 }
 
 impl Fixture {
-    pub const ALL: [Self; 6] =
-        [Self::Records, Self::Idempotency, Self::Rules, Self::Depths, Self::Audiences, Self::Release];
+    pub const ALL: [Self; 7] =
+        [Self::Records, Self::Idempotency, Self::Rules, Self::Depths, Self::Audiences, Self::Flights, Self::Release];
 
     /// Returns the commit that has recorded it.
     pub fn commit(self) -> &'static str {
@@ -28,6 +30,7 @@ impl Fixture {
             Self::Rules => "a989087",
             Self::Depths => "017574d6",
             Self::Audiences => "14b3a443",
+            Self::Flights => "cd9abcca",
             Self::Release => release::commit(),
         }
     }

@@ -58,6 +58,8 @@ in_both_roles! {
     writes_reach_the_near_cache ["--near-cache"];
     write_during_a_flight_prevents_its_storing [];
     purge_all_reaches_results_without_tags [];
+    write_without_a_rule_reaches_all_pages [];
+    purge_tags_reach_all_hosts [];
     rules_reach_the_other [];
     windows_reach_the_other [];
     expiries_reach_the_other [];
@@ -77,12 +79,12 @@ in_both_roles! {
     multipart_retry_is_replayed [];
 }
 
-/// The same with the default key of the checkout, under which the versions share no pages.
+/// The same with the default key, which has the headers of the request.
 mod default_key {
     use super::*;
 
     in_both_roles! {
-        pages_of_the_other_are_misses ["--default-key"];
+        pages_for_other_headers_are_misses ["--default-key"];
         writes_reach_the_other ["--default-key"];
         writes_reach_the_near_cache ["--near-cache", "--default-key"];
         writes_reach_the_pages_of_both ["--default-key"];
@@ -270,11 +272,11 @@ impl<'a> MixedFleet<'a> {
 
     pub async fn stored_results_are_hits(&self) {
         samples::write(&self.a).await;
-        samples::assert_open(&self.b, Fixture::Release, self.a.version).await;
+        samples::assert_open(&self.b, Fixture::Release).await;
     }
 
-    /// Fails if a page that the release has stored for one header answers the checkout's request with another one, or with none.
-    async fn pages_of_the_other_are_misses(&self) {
+    /// Fails if a page that `a` has stored for one header answers a request to `b` with another one, or with none.
+    async fn pages_for_other_headers_are_misses(&self) {
         for (path, headers) in [("/shop", &[("x-shop", "b")][..]), ("/bare", &[])] {
             self.a.request(&get(path, &[("x-shop", "a")]), &page(&[], "of a")).await;
             self.a.execute(Command::Drain).await;

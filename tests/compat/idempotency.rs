@@ -4,6 +4,7 @@ use support::Server;
 
 use crate::{
     commands::{Command, Layer, Page, Request, Served},
+    fixture::Fixture,
     fleet::MixedFleet,
     observe::{Messages, until},
     process::Replica,
@@ -61,9 +62,9 @@ pub async fn write(replica: &Replica) {
 }
 
 /// Fails if the name of a key, the fingerprint of a request, the fields of an entry or the format of a response change.
-///
-/// Only version 0.1 stores a 502, so `replays_errors` says whether that has written the keys.
-pub async fn assert_open(replica: &Replica, replays_errors: bool) {
+pub async fn assert_open(replica: &Replica, fixture: Fixture) {
+    // Version 0.1 stored a 502 as a response. Later versions record an unknown outcome.
+    let replays_errors = fixture <= Fixture::Flights;
     let again = page(&[], "a second effect");
     let send = async |request: Request| replica.request(&request, &again).await.content;
     let executions = replica.executions().await;
@@ -171,8 +172,7 @@ impl MixedFleet<'_> {
         let Self { a, b, .. } = self;
         a.request(&payment("too large"), &page(&[], &"x".repeat(30_000))).await;
         let retry = b.request(&payment("too large"), &page(&[], "of b")).await.content;
-        // The rest of the type depends on the version of `a`.
-        assert_problem(&retry, 500, "");
+        assert_problem(&retry, 500, "response-too-large");
     }
 
     /// Fails if `b` runs the handler again after the lease of `a` has ended, or cannot resolve its key. It kills `a`.

@@ -3,7 +3,6 @@
 //! The fixtures contain these samples, so a sample cannot change once it is recorded.
 
 use serde_json::json;
-use support::Server;
 
 use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
     fleet::MixedFleet,
     groups::call,
     observe::until,
-    process::{Replica, Version},
+    process::Replica,
     samples::{GRPC, lines, page, request, value},
 };
 
@@ -344,22 +343,14 @@ pub async fn assert_provisional_opens(replica: &Replica) {
     }
 }
 
-/// Fails if the new default costs the pages of the release their hits, if a write misses them, or if the release then serves its own URI.
-#[tokio::test]
-async fn default_write_reaches_the_pages_that_the_release_has_stored() {
-    let server = Server::start_with(&[]);
-    let release = Replica::start(Version::Release, &server.url(), &[]).await;
-    let checkout = Replica::start(Version::Checkout, &server.url(), &[]).await;
-    let layer = &Layer::DefaultReach;
-    let results = vec![(get(layer, "/items/7"), Removed), (get(layer, "/list"), Removed)];
-    let samples = [Sample { writes: vec![put(layer, "/items/7", 200)], results }];
-
-    apply(&samples, &release, &checkout).await;
-    get(layer, "/items/7").assert_shows(Removed, &release).await;
-    get(layer, "/list").assert_shows(Removed, &checkout).await;
-}
-
 impl MixedFleet<'_> {
+    /// Fails if a write of `a` without a rule misses another page of its layer on `b`.
+    pub async fn write_without_a_rule_reaches_all_pages(&self) {
+        let layer = &Layer::DefaultReach;
+        let results = vec![(get(layer, "/items/7"), Removed), (get(layer, "/list"), Removed)];
+        self.assert_writes_reach_b(&[Sample { writes: vec![put(layer, "/items/7", 200)], results }]).await;
+    }
+
     /// Fails if `a` purges other tags than the responses of `b` have.
     pub async fn rules_reach_the_other(&self) {
         self.assert_writes_reach_b(&rules()).await;

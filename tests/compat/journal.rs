@@ -4,7 +4,7 @@ use support::Server;
 
 use crate::{
     commands::{Command, Layer},
-    observe::until,
+    observe::{record_with, until},
     process::Replica,
     samples::{page, request},
     shadow::{Finding, assert_differs, observe},
@@ -46,12 +46,4 @@ pub async fn assert_open(replica: &Replica, server: &Server) {
 async fn add(replica: &Replica, server: &Server, method: &str, path: &str, route: &str) {
     replica.request(&request(Layer::Journal, method, path, &[], ""), &page(&[], "")).await;
     until(Some(route), async || record_with(server, route).await.map(|_| route)).await;
-}
-
-/// Returns the name of a record that contains `text`.
-async fn record_with(server: &Server, text: &str) -> Option<String> {
-    const FIND: &str = "for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
-        if string.find(redis.call('GET', name), ARGV[1], 1, true) then return name end
-    end";
-    server.run(&["EVAL", FIND, "0", text]).await
 }

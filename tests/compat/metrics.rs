@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, convert::Infallible, fs, future::pending, sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::Request,
     http::{HeaderName, StatusCode},
@@ -97,6 +97,9 @@ fn bypass_reasons_keep_their_texts() {
         (Overloaded, "overloaded"),
         (Off, "off"),
         (Shadow, "shadow"),
+        (Extension, "extension"),
+        (UniqueHeader, "unique header"),
+        (Probe, "probe"),
     ];
     for (reason, text) in reasons {
         assert_eq!(reason.to_string(), text);
@@ -120,6 +123,10 @@ fn is_exported(exported: &str, series: &str) -> bool {
     exported.contains(&format!("# TYPE {name} {kind}\n")) && samples.any(has_labels)
 }
 
+/// An extension that the layer does not know.
+#[derive(Clone)]
+struct User;
+
 /// Takes a second, and responds as the path says.
 async fn handle(request: Request) -> Response {
     sleep(SECOND).await;
@@ -132,6 +139,7 @@ async fn handle(request: Request) -> Response {
         "/events" => with("content-type", "text/event-stream"),
         "/coded" => with("transfer-encoding", "gzip"),
         "/tags" => with("cache-groups", "\"unclosed"),
+        "/extension" => Extension(User).into_response(),
         "/large" => "x".repeat(2000).into_response(),
         "/forbidden" => StatusCode::FORBIDDEN.into_response(),
         "/error" => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
@@ -176,6 +184,7 @@ async fn serve_requests() {
         "/events",
         "/coded",
         "/tags",
+        "/extension",
         "/large",
         "/forbidden",
         "/error",
@@ -188,6 +197,8 @@ async fn serve_requests() {
     for header in [("cookie", "a=b"), ("cache-control", "no-store"), ("cache-control", "only-if-cached")] {
         send(&one, "GET", "/bypassed", header).await;
     }
+    send(&one, "GET", "/bypassed", ("user-agent", "kube-probe/1.33")).await;
+    get(&one.clone().layer(Extension(User)), "/bypassed").await;
 
     let limited =
         app(layer(&memory).limits(Limits::new().max_waiters(1).overload(Overload::Refuse { retry_after: SECOND })));

@@ -34,6 +34,14 @@ pub async fn fresh_times(server: &Server) -> Vec<Duration> {
     numbers(&server.run::<Vec<u8>>(&["EVAL", READ, "0"]).await).into_iter().map(Duration::from_millis).collect()
 }
 
+/// Returns the name of a record that contains `text`.
+pub async fn record_with(server: &Server, text: &str) -> Option<String> {
+    const FIND: &str = "for _, name in ipairs(redis.call('KEYS', 'sf2:shop:*:r')) do
+        if string.find(redis.call('GET', name), ARGV[1], 1, true) then return name end
+    end";
+    server.run(&["EVAL", FIND, "0", text]).await
+}
+
 /// The messages that replicas have published. Replicas recover from a message that they cannot read as from a lost one, only later. So
 /// a test that must not measure time looks at the message itself.
 pub struct Messages(Arc<Mutex<Vec<Message>>>);

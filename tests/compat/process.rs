@@ -4,11 +4,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
-use support::{
-    Server,
-    example::{self, Example},
-};
-use tower_singleflight::backend::Redis;
+use support::example::{self, Example};
 
 use crate::{
     commands::{Command, Key, Page, Request, Served, Value},
@@ -25,11 +21,6 @@ pub enum Version {
 impl Version {
     /// The release and the checkout, in both orders.
     pub const PAIRS: [[Self; 2]; 2] = [[Self::Release, Self::Checkout], [Self::Checkout, Self::Release]];
-}
-
-/// Returns a handle of the checkout in the process of the test.
-pub async fn checkout_handle(server: &Server) -> Redis {
-    Redis::builder("shop").budget(PATIENCE).command_timeout(PATIENCE).connect(&server.url()).await.unwrap()
 }
 
 /// A running replica. Dropping it kills its process.

@@ -1,18 +1,13 @@
 //! What replicas do to the list of purges: they trim it, hold its entries, and purge tags on all hosts.
 
-use std::time::Duration;
-
-use axum::{Router, body::Body, extract::Request, routing::post};
 use support::Server;
-use tower::ServiceExt;
-use tower_singleflight::{Invalidation, PurgeTags, SingleflightLayer};
 
 use crate::{
-    commands::{Command, Key},
+    commands::{Command, Key, Layer, Request},
     fleet::MixedFleet,
     observe::{numbers, until},
-    process::{Replica, Version, checkout_handle},
-    samples::{get, page, value},
+    process::{Replica, Version},
+    samples::{page, request, value},
 };
 
 /// The number of entries that the checkout always keeps, and a number of purges above it.
@@ -27,7 +22,7 @@ async fn entries(server: &Server) -> usize {
     server.run(&["ZCOUNT", "sf2:shop:{shop}:q", "(0", "+inf"]).await
 }
 
-/// Fails if one version trims entries that the other holds, or takes the other for a replica without holds and never trims.
+/// Fails if one version trims entries that the other holds, or never trims beside the other.
 #[tokio::test]
 async fn trim_respects_the_holds_of_the_other() {
     let key = Key::Number(1);
@@ -61,28 +56,30 @@ async fn trim_respects_the_holds_of_the_other() {
 async fn held_seconds(server: &Server) -> Vec<u64> {
     let members: Vec<Vec<u8>> = server.run(&["ZRANGEBYSCORE", "sf2:shop:{shop}:q", "-1", "-1"]).await;
     let [0, holds @ ..] = &numbers(&members[0])[..] else {
-        panic!("a replica counts as one without holds: {members:?}")
+        panic!("the list counts as one without holds: {members:?}")
     };
     holds.as_chunks().0.iter().map(|[age, _deadline]| age / 1_000_000).collect()
 }
 
-/// Fails if `PurgeTags` misses a page of the release on its own host, or if the release serves a newer page after a purge from another host.
-#[tokio::test]
-async fn purge_tags_reach_the_pages_of_the_release() {
-    let tagged = |text| page(&[("cache-groups", "\"stock\"")], text);
-    let servers = [Server::start_with(&[])];
-    let fleet = MixedFleet::start(Version::PAIRS[0], &servers, &servers[0].url(), &[]).await;
-    let layer = SingleflightLayer::new(checkout_handle(&servers[0]).await, "plain").ttl(Duration::from_secs(3600));
-    let layer = layer.invalidation(Invalidation::new().everything());
-    let editor = Router::new().route("/edit", post(async || PurgeTags::new(["stock"]))).layer(layer);
+impl MixedFleet<'_> {
+    /// Fails if the `PurgeTags` of a write on `a` miss a page of `b` on the same or another host, or remove a page without the tag.
+    pub async fn purge_tags_reach_all_hosts(&self) {
+        let Self { a, b, .. } = self;
+        let read = async |path, tag, text| {
+            let request = request(Layer::DefaultReach, "GET", path, &[], "");
+            b.request(&request, &page(&[("cache-groups", tag)], text)).await.content.body
+        };
 
-    for (stores, host) in [(&fleet.a, "shop.example"), (&fleet.b, "admin.shop.example")] {
-        let read = get(&format!("/from/{host}"), &[]);
-        stores.request(&read, &tagged("old")).await;
-        assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "old", "{host}");
+        for (path, host) in [("/hats", "shop.example"), ("/caps", "admin.shop.example")] {
+            for text in ["old", "not cached"] {
+                assert_eq!([read(path, "\"stock\"", text).await, read("/about", "\"texts\"", text).await], ["old"; 2]);
+            }
 
-        let edit = Request::post(format!("http://{host}/edit")).body(Body::empty()).unwrap();
-        editor.clone().oneshot(edit).await.unwrap();
-        assert_eq!(fleet.a.request(&read, &tagged("new")).await.content.body, "new", "{host}");
+            let edit =
+                Request { uri: format!("http://{host}/edit"), ..request(Layer::DefaultReach, "POST", "", &[], "") };
+            a.request(&edit, &page(&[("x-purge-tag", "stock")], "")).await;
+            let bodies = [read(path, "\"stock\"", "new").await, read("/about", "\"texts\"", "new").await];
+            assert_eq!(bodies, ["new", "old"], "{host}");
+        }
     }
 }

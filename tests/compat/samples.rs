@@ -13,7 +13,7 @@ use crate::{
     groups, idempotency, invalidation, nesting,
     observe::until,
     permits,
-    process::{Replica, Version},
+    process::Replica,
     settings, shadow,
 };
 
@@ -236,11 +236,34 @@ pub async fn write(replica: &Replica) {
     groups::write(replica).await;
     invalidation::write_by_group(replica).await;
     shadow::write_json(replica).await;
+    write_by_default_key(replica).await;
+}
+
+fn by_default_key(method: &str, path: &str, shop: &str) -> Request {
+    request(Layer::DefaultKey, method, path, &[("x-shop", shop)], "")
+}
+
+/// Stores two pages whose keys have the request's headers, and invalidates one of them.
+async fn write_by_default_key(replica: &Replica) {
+    for path in ["/kept", "/written"] {
+        assert_eq!(replica.request(&by_default_key("GET", path, "a"), &page(&[], "old")).await.outcome, "led");
+    }
+    replica.request(&by_default_key("PUT", "/written", "b"), &page(&[], "")).await;
+}
+
+/// Fails if such a page returns after its invalidation, or answers a request with other headers. A release may hash the headers in
+/// another way, so the page that was kept can be a miss.
+async fn assert_default_key_opens(replica: &Replica) {
+    let read = async |path, shop| replica.request(&by_default_key("GET", path, shop), &page(&[], "new")).await;
+    assert_eq!([read("/written", "a").await.content.body, read("/kept", "b").await.content.body], ["new"; 2]);
+
+    let kept = read("/kept", "a").await;
+    assert_whole(kept.content, &page(&[], if kept.outcome == "hit" { "old" } else { "new" }));
 }
 
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss. So are the pages
 /// of a fixture that does not mark them.
-pub async fn assert_open(replica: &Replica, fixture: Fixture, writer: Version) {
+pub async fn assert_open(replica: &Replica, fixture: Fixture) {
     let new_page = page(&[("vary", "accept-language")], "new");
     let new_value = value("new", &[]);
 
@@ -266,7 +289,7 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture, writer: Version) {
     }
 
     if fixture >= Fixture::Idempotency {
-        idempotency::assert_open(replica, matches!(writer, Version::Release)).await;
+        idempotency::assert_open(replica, fixture).await;
         shadow::assert_open(replica).await;
         permits::use_each_limit(replica, 300).await;
     }
@@ -285,8 +308,11 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture, writer: Version) {
         invalidation::assert_group_writes_open(replica).await;
         shadow::assert_json_opens(replica).await;
     }
-    if fixture >= Fixture::Release {
+    if fixture >= Fixture::Flights {
         invalidation::assert_wide_open(replica).await;
+    }
+    if fixture >= Fixture::Release {
+        assert_default_key_opens(replica).await;
     }
 }
 

@@ -1,15 +1,13 @@
-//! What a fleet leaves in Redis while it is at work: a running flight with a follower and the head of a stream, a key that is
-//! uncacheable for one audience, and the notes in which replicas list their writes.
-
-use tower_singleflight::{Key, backend::Backend};
+//! What a fleet leaves in Redis while it is at work: a running flight with a follower and the head of a stream, and a key that is
+//! uncacheable for one audience.
 
 use crate::{
     audiences,
-    commands::{Command, Download, Layer, Served},
+    commands::{Command, Download, Served},
     fleet::MixedFleet,
     observe::until,
-    process::{Replica, checkout_handle},
-    samples::{get, page, request},
+    process::Replica,
+    samples::{get, page},
     streams::stream,
 };
 
@@ -20,11 +18,6 @@ impl MixedFleet<'_> {
     /// Leaves `a` with work that never ends.
     pub async fn leave_work_unfinished(&self) {
         let Self { a, b, .. } = self;
-        a.request(&request(Layer::Audited, "GET", "/items/7", &[], ""), &page(&[], "item")).await;
-        let redis = checkout_handle(&self.servers[0]).await;
-        let index = Key::builder("audit 1").part("audited").part("replicas").finish();
-        until(true, async || redis.get(&index).await.unwrap().is_some()).await;
-
         self.refuse_twice(REFUSED).await;
 
         let before = a.executions().await;

@@ -54,12 +54,19 @@ async fn listed_files_are_breaks() {
     }
 }
 
+/// Only the changelog names one of them too: the release, through which users of older versions must upgrade.
 #[test]
 fn one_page_names_the_commit_of_each_fixture() {
-    for commit in Fixture::ALL.map(Fixture::commit) {
+    for fixture in Fixture::ALL {
+        let commit = fixture.commit();
         let mut search = Command::new("git");
         search.current_dir(ROOT).args(["grep", "--untracked", "--files-with-matches", commit, "--", "*.md", "src"]);
         let found = String::from_utf8(search.output().expect("git is installed").stdout).unwrap();
-        assert_eq!(BTreeSet::from_iter(found.lines()), ["docs/internals/formats.md"].into(), "{commit}");
+
+        let mut expected = BTreeSet::from(["docs/internals/formats.md"]);
+        if fixture == Fixture::Release {
+            expected.insert("CHANGELOG.md");
+        }
+        assert_eq!(BTreeSet::from_iter(found.lines()), expected, "{commit}");
     }
 }

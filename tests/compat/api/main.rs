@@ -74,5 +74,6 @@ fn features_enable_what_they_did() {
 fn version_announces_the_breaks() {
     let [released, current] = [Package::release(), Package::checkout()];
     let is_same_series = package::series(released.version()) == package::series(current.version());
-    assert_eq!(is_same_series, breaks::all().next().is_none(), "{} after {}", current.version(), released.version());
+    let has_breaks = breaks::all().next().is_some();
+    assert!(!(is_same_series && has_breaks), "{} after {}", current.version(), released.version());
 }

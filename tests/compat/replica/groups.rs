@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 use tower_singleflight::{Group, KeyBuilder, Mode, group::GroupKey};
 
 use crate::{
-    DAY, JITTER, Replica, SETTLE,
+    DAY, DECADES, JITTER, Replica, SETTLE,
     commands::{Call, Key, Method, Value},
     limit,
 };
@@ -30,6 +30,7 @@ impl Replica {
             Key::Jittered(_) => self.group().ttl_jitter(JITTER),
             Key::ForErrors(_) => self.group().ttl(Duration::from_millis(1)).stale_if_error(DAY),
             Key::Settling(_) => self.settling_group(),
+            Key::Lasting(_) => self.group().ttl(DECADES),
             _ => self.group(),
         }
     }
@@ -56,7 +57,9 @@ impl Replica {
 impl GroupKey for Key {
     fn add_to(&self, key: KeyBuilder) -> KeyBuilder {
         match self {
-            Self::Number(number) | Self::Version2(number) | Self::Stale(number) => number.add_to(key),
+            Self::Number(number) | Self::Version2(number) | Self::Stale(number) | Self::Lasting(number) => {
+                number.add_to(key)
+            }
             Self::Shadow(number) | Self::Sampled(number) | Self::Limited(_, number) => number.add_to(key),
             Self::Jittered(number) | Self::ForErrors(number) | Self::Settling(number) => number.add_to(key),
             Self::Negative(number) => number.add_to(key),

@@ -1,6 +1,6 @@
 //! Builds each [`Layer`] around the handler.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::type_name, sync::Arc, time::Duration};
 
 use axum::{
     BoxError, Router,
@@ -16,7 +16,7 @@ use tower_singleflight::{
 };
 
 use crate::{
-    DAY, JITTER, Replica, SETTLE,
+    DAY, DECADES, JITTER, Replica, SETTLE,
     commands::{Audience, Credentials, Layer, Page, Route},
     handle, limit, mark_window,
 };
@@ -24,9 +24,9 @@ use crate::{
 impl Replica {
     pub fn service(&self, layer: Layer) -> Result<Router, BoxError> {
         let app = Router::new().fallback(handle).with_state(Arc::clone(&self.work));
-        // The versions bind the `{id}` of `/items/{id}` to that of `/lists/{id}` differently. These rules have the same tags in both.
+        // The fixtures contain the tags of these rules. A rule from `/items/{id}` to `/lists/{id}` would not bind its parameter.
         let list = |rules: Invalidation, id| rules.route(&format!("/items/{id}"), [&*format!("/lists/{id}")]);
-        let lists = || ["7", "removed", "accepted"].into_iter().fold(Invalidation::new(), list);
+        let lists = || ["7", "removed", "accepted"].into_iter().fold(own_uri(), list);
         Ok(match layer {
             Layer::Plain => app.layer(self.layer("plain")),
             Layer::DefaultReach => app.layer(self.new_layer("default reach").ttl(DAY).limits(limits())),
@@ -69,7 +69,7 @@ impl Replica {
             Layer::SharingStreams => app.layer(self.layer("streams").share_streams(true)),
             Layer::Limited(name) => app.layer(self.retain(self.layer("limited layer").max_executions(limit(name)))),
             Layer::FromFile(file) => {
-                let layer = own_uri(self.new_layer("file").limits(limits()));
+                let layer = self.new_layer("file").limits(limits()).invalidation(own_uri());
                 app.layer(layer.settings(&serde_json::from_str(&file)?))
             }
             Layer::GrpcWith(file) => app.layer(self.grpc_layer().settings(&serde_json::from_str(&file)?)),
@@ -89,7 +89,7 @@ impl Replica {
                     .limits(limits()),
             ),
             Layer::Expiring => {
-                app.layer(own_uri(self.layer("expiring").stale_while_revalidate(DAY).invalidation(lists().expiring())))
+                app.layer(self.layer("expiring").stale_while_revalidate(DAY).invalidation(lists().expiring()))
             }
             Layer::Settling => {
                 let mark = async |mut request: Request| {
@@ -98,7 +98,7 @@ impl Replica {
                     mark_window(&mut page.body, written);
                     request
                 };
-                app.layer(map_request(mark)).layer(own_uri(self.layer("settling").settle(SETTLE).invalidation(lists())))
+                app.layer(map_request(mark)).layer(self.layer("settling").settle(SETTLE).invalidation(lists()))
             }
             Layer::Journal => app.layer(self.retain(self.layer("journal").mode(Mode::Shadow))),
             Layer::Guarded => self.guarded(self.layer("guarded")),
@@ -107,13 +107,7 @@ impl Replica {
             }
             Layer::Provisional => {
                 let layer = self.layer("provisional").stale_while_revalidate(DAY).settle(SETTLE);
-                app.layer(own_uri(layer.invalidation(Invalidation::new().expiring())))
-            }
-            Layer::Audited => {
-                let layer = self.layer("audited").mode(Mode::Shadow).settle(Duration::from_secs(3));
-                let layer = own_uri(layer.invalidation(Invalidation::new().route("/items/{id}", ["/items"])));
-                let routes = Router::new().route("/items/{id}", get(handle).put(handle));
-                routes.layer(self.retain(layer)).with_state(Arc::clone(&self.work))
+                app.layer(layer.invalidation(own_uri().expiring()))
             }
             Layer::Outgoing => app.layer(self.layer("outgoing").outgoing()),
             Layer::GrpcOutgoing => app.layer(
@@ -126,11 +120,31 @@ impl Replica {
             ),
             Layer::Audience(audience) => self.audience(audience, app),
             Layer::Jittered => app.layer(self.layer("jittered").ttl_jitter(JITTER)),
+            Layer::DefaultKey => {
+                let layer = self.layer_with_default_key("default key");
+                app.layer(layer.ttl(DAY).limits(limits()).invalidation(own_uri()))
+            }
         })
     }
 
     pub fn layer(&self, name: &str) -> SingleflightLayer {
-        own_uri(self.new_layer(name).ttl(DAY).limits(limits()))
+        self.new_layer(name).ttl(DAY).limits(limits()).invalidation(own_uri())
+    }
+
+    fn layer_with_default_key(&self, name: &str) -> SingleflightLayer {
+        SingleflightLayer::new(self.redis.clone(), name).ignore_extensions([type_name::<Page>()])
+    }
+
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method has only one lifetime")]
+    fn new_layer(&self, name: &str) -> SingleflightLayer {
+        let layer = self.layer_with_default_key(name);
+        if self.has_default_key { layer } else { layer.key(|key| key.trust_vary()) }
+    }
+
+    #[expect(clippy::redundant_closure_for_method_calls, reason = "the method has only one lifetime")]
+    fn new_grpc_layer(&self, name: &str) -> GrpcSingleflightLayer {
+        let layer = GrpcSingleflightLayer::new(self.redis.clone(), name).ignore_extensions([type_name::<Page>()]);
+        if self.has_default_key { layer } else { layer.key(|key| key.trust_vary()) }
     }
 
     fn grpc_layer(&self) -> GrpcSingleflightLayer {
@@ -151,6 +165,7 @@ impl Replica {
     pub fn idempotency(&self) -> IdempotencyLayer {
         IdempotencyLayer::new(self.redis.clone(), "payments", |head| head.headers.get("x-account").cloned())
             .lease_ttl(DAY)
+            .retention(DECADES)
             .wait_timeout(DAY)
             .max_response_body(20_000)
             .exempt(|head| head.status == StatusCode::BAD_REQUEST)
@@ -201,9 +216,9 @@ impl Replica {
     }
 }
 
-/// Chooses the reach that the release has by default, in a way that both versions know. The samples are recorded with it.
-fn own_uri(layer: SingleflightLayer) -> SingleflightLayer {
-    layer.settings(&serde_json::from_str(r#"{ "invalidation": { "everything": false } }"#).expect("it is valid"))
+/// Keeps a write from invalidating the other samples of its layer.
+fn own_uri() -> Invalidation {
+    Invalidation::new().own_uri()
 }
 
 fn limits() -> Limits {

@@ -1,13 +1,12 @@
 //! A replica with layers, a group and a lock on Redis, which executes the [`Command`]s that it receives as `POST /`.
 //!
-//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--default-key]`. It must build with the release and with the checkout.
+//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key]`. It must build with the release and with the checkout.
 
 #[path = "../commands.rs"]
 mod commands;
 mod groups;
 mod layers;
 mod streams;
-mod upgrade;
 
 use std::{
     any::Any,
@@ -43,7 +42,7 @@ use tower_singleflight::{
     settings::{BackendSettings, GroupSettings, GrpcSettings, IdempotencySettings, LayerSettings},
 };
 
-use self::commands::{Command, Ended, Held, Lines, Page, Request, Served, Settings};
+use self::commands::{Command, Ended, Held, LAG, Lines, Page, Request, Served, Settings};
 
 /// The TTL of results, and the length of leases, so that no replica takes over from one that is only slow.
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -54,6 +53,9 @@ const PATIENCE: Duration = Duration::from_secs(100);
 /// Redis stores the absolute time of a write, so a shorter window would close while its fixture is still in use.
 const SETTLE: Duration = DAY.saturating_mul(50 * 365);
 
+/// The lifetime of lasting keys. They contain the absolute time of their expiry, which must not pass while their fixture is in use.
+const DECADES: Duration = DAY.saturating_mul(30 * 365);
+
 /// The share by which a TTL can be shorter.
 const JITTER: f64 = 0.5;
 
@@ -62,7 +64,7 @@ const PERMITS: usize = 2;
 
 struct Replica {
     redis: Redis,
-    /// Otherwise the checkout has the key of the release, so that both share their pages.
+    /// Otherwise the keys trust `Vary`, like those of the pages in the fixtures.
     has_default_key: bool,
     work: Arc<Work>,
     metrics: PrometheusHandle,
@@ -87,7 +89,7 @@ struct Work {
 async fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [_, address, url, flags @ ..] = &arguments[..] else {
-        return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--default-key]".into());
+        return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key]".into());
     };
     let has_flag = |name| flags.iter().any(|flag| flag == name);
     let metrics = PrometheusBuilder::new().install_recorder()?;
@@ -98,7 +100,7 @@ async fn main() -> Result<(), BoxError> {
         .transfer_timeout(PATIENCE)
         .near_cache(if has_flag("--near-cache") { 16 << 20 } else { 0 })
         // A cluster has near hits only without a lag.
-        .near_cache_lag(Duration::ZERO)
+        .near_cache_lag(if has_flag("--lag") { LAG } else { Duration::ZERO })
         .connect(url)
         .await?;
     let replica = Arc::new(Replica {
@@ -239,7 +241,7 @@ impl Replica {
     }
 
     fn mutex(&self) -> Mutex {
-        Mutex::new(self.redis.clone(), "stock").ttl(DAY).wait_timeout(PATIENCE)
+        Mutex::new(self.redis.clone(), "stock").ttl(DECADES).wait_timeout(PATIENCE)
     }
 
     fn mutex_for(&self, token: String) -> Result<Mutex, BoxError> {
