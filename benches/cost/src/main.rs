@@ -16,9 +16,6 @@ use self::valgrind::{Counted, Counts, Redis, built};
 /// The greatest ratios that pass.
 const LIMITS: Cost = [1.05; 3];
 
-/// The same for a request with the default key. Unlike that of the last release, this key is a variant, whose epoch takes further commands.
-const LIMITS_OF_A_VARIANT: Cost = [1.15, 1.4, 1.8];
-
 /// The programs in `src/bin`.
 const VERSIONS: [&str; 2] = ["current", "baseline"];
 
@@ -84,11 +81,8 @@ fn main() -> ExitCode {
         let name = format!("{backend:?}: {scenario}");
         let [current, baseline] = VERSIONS.map(|version| per_request(version, backend, scenario, requests));
 
-        let is_variant = !["bypass", "http_caching", "run"].iter().any(|other| scenario.contains(other));
-        let limits = if is_variant { LIMITS_OF_A_VARIANT } else { LIMITS };
-
         print!("{name:<34}");
-        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(limits).zip(current.into_iter().zip(baseline))
+        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(LIMITS).zip(current.into_iter().zip(baseline))
         {
             // `Memory` costs Redis nothing.
             if current > 0.0 || baseline > 0.0 {
