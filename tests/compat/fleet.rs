@@ -69,7 +69,8 @@ in_both_roles! {
     late_commit_reaches_the_other [];
 
     lock_has_one_holder [];
-    released_lock_is_not_restored [];
+    evicted_lock_stays_taken [];
+    evicted_job_is_not_repeated [];
     invalidated_job_is_not_restored [];
     permits_are_shared [];
     limit_holds_after_each_has_used_it [];
@@ -405,25 +406,6 @@ impl<'a> MixedFleet<'a> {
         tokio::join!(contend(a, "a1"), contend(b, "b1"), contend(a, "a2"), contend(b, "b2"));
     }
 
-    /// `b` gets the lock from `a`, by its queue and by its token. Fails if the copy that `a` has made brings it back after the release.
-    pub async fn released_lock_is_not_restored(&self) {
-        let Self { a, b, .. } = self;
-        let lock = |replica: &Replica, token: &str| replica.ask::<Held>(Command::Lock { token: token.into() });
-        let is_free = async || a.ask::<Option<Held>>(Command::Holder).await.is_none();
-
-        lock(a, "first").await;
-        let second = lock(b, "second");
-        until(true, async || self.has_queued("second").await).await;
-        a.execute(Command::Unlock { token: "first".into() }).await;
-        second.await;
-        b.execute(Command::Unlock { token: "second".into() }).await;
-        assert!(is_free().await);
-
-        lock(a, "third").await;
-        b.execute(Command::Unlock { token: "third".into() }).await;
-        assert!(is_free().await);
-    }
-
     /// Fails if `b` runs a job of `a` again, or if the copy of its result outlasts an invalidation by `b`.
     pub async fn invalidated_job_is_not_restored(&self) {
         let Self { a, b, .. } = self;
@@ -436,7 +418,7 @@ impl<'a> MixedFleet<'a> {
         assert_eq!([run(a, "third").await, run(b, "fourth").await], ["third"; 2]);
     }
 
-    async fn has_queued(&self, token: &str) -> bool {
+    pub async fn has_queued(&self, token: &str) -> bool {
         for server in self.servers {
             if is_queued(server, token).await {
                 return true;

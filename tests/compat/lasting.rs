@@ -5,12 +5,14 @@
 use support::Server;
 
 use crate::{
-    commands::{Command, Key, Value},
+    commands::{Command, Held, Key, Value},
+    fleet::MixedFleet,
     observe::{record_with, until},
     process::Replica,
     samples::value,
 };
 
+const LOCK: &str = "sf2:shop:lock:{stock}";
 const PREFIXED_LOCK: &str = "sf2:shop:jobs:{stock}";
 const INDEX: &str = "sf2:shop:{shop}:x";
 
@@ -60,5 +62,37 @@ async fn assert_expired_entry_is_swept(server: &Server) {
     for key in &lasting {
         until(true, async || server.run::<f64>(&["ZSCORE", INDEX, key]).await > FAR).await;
         assert_eq!(server.run::<i64>(&["PTTL", key]).await, -1, "{key} must last");
+    }
+}
+
+impl MixedFleet<'_> {
+    /// Fails if a replica does not restore a lock that the other has taken or received from the queue, or restores a released one.
+    pub async fn evicted_lock_stays_taken(&self) {
+        let Self { a, b, .. } = self;
+        let lock = |replica: &Replica, token: &str| replica.ask::<Held>(Command::Lock { token: token.into() });
+        let assert_restores = async |replica: &Replica, holder: Held| {
+            evict(&self.servers[0], LOCK).await;
+            let second: Option<Held> = replica.ask(Command::TryLock { token: "other".into() }).await;
+            assert_eq!(second, None, "the lock has two holders");
+            assert_eq!(replica.ask::<Option<Held>>(Command::Holder).await, Some(holder));
+        };
+
+        assert_restores(b, lock(a, "first").await).await;
+
+        let second = lock(b, "second");
+        until(true, async || self.has_queued("second").await).await;
+        a.execute(Command::Unlock { token: "first".into() }).await;
+        assert_restores(a, second.await).await;
+
+        a.execute(Command::Unlock { token: "second".into() }).await;
+        for replica in [a, b] {
+            assert_eq!(replica.ask::<Option<Held>>(Command::Holder).await, None);
+        }
+    }
+
+    /// Fails if `b` does not find the copy of a job that `a` has run.
+    pub async fn evicted_job_is_not_repeated(&self) {
+        write_job(&self.a).await;
+        assert_job_is_restored(&self.b, &self.servers[0]).await;
     }
 }

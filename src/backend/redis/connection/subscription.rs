@@ -188,8 +188,7 @@ fn node_without_purges<'a>(endpoint: &'a Endpoint, purge_node: Option<&Host>) ->
 
 /// Returns the channels that all replicas share.
 fn broadcast_channels(Local { names, near, .. }: &Local) -> Vec<String> {
-    // `holders` precedes `all_inboxes`, so that it never has fewer subscribers.
-    [names.holders(), names.all_inboxes()].into_iter().chain(near.as_ref().map(|_| names.near())).collect()
+    [names.all_inboxes()].into_iter().chain(near.as_ref().map(|_| names.near())).collect()
 }
 
 /// Receives the messages for all replicas on a further connection, until that fails.

@@ -43,7 +43,7 @@ const CHANGED: u8 = 10;
 /// The kind of a message that a replica sends to itself.
 const PROOF: u8 = 11;
 
-/// The kind of a purge. Version 0.1 also publishes each purge with the kind 9, so that number must stay unused.
+/// The kind of a purge.
 const PURGE: u8 = 12;
 
 /// The kind of an offer. `offer.lua` contains it too.

@@ -202,12 +202,6 @@ impl Names {
         format!("{}all:everything", self.channel)
     }
 
-    /// Returns a channel without messages. Version 0.1 counts its subscribers, and takes a missing one for a replica that leaves no
-    /// holds. It would record that in the list of purges, and a rolling deploy would then stop the trimming until the list overflows.
-    pub(crate) fn holders(&self) -> String {
-        format!("{}holds", self.channel)
-    }
-
     /// Returns the channel of all replicas with a near cache. The scripts contain its name too.
     pub(crate) fn near(&self) -> String {
         format!("{}near", self.channel)

@@ -62,7 +62,7 @@ else
 end
 local status = reply[1]
 local has_withdrawn = owner ~= '' and string.find(withdrawn, owner, 1, true)
--- Only a replica of version 0.1 sets a TTL.
+-- An entry that version 0.1 has stored or changed has a TTL.
 local has_ttl = redis.call('PTTL', entry_key) >= 0
 
 -- Keeps the entry for `time` ms. A used entry with a TTL stays that way, because `remove_ttl` may lose it.

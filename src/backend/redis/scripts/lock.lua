@@ -9,7 +9,7 @@
 --   4+  token of the holder
 --   4+  metadata of the holder
 -- Then the queue, in FIFO order. Each waiting caller has the values of its request:
---   17  a semicolon, or a colon if the caller's version is 0.1, and the ticket, in digits
+--   17  a semicolon and the ticket, in digits
 --   24  inbox, in digits
 --   8   number of the request
 --   1+  length of the lease in ms, in digits
@@ -23,14 +23,14 @@
 -- and every later fence is greater. Numbers are binary where possible, because formatting a number takes as long as a
 -- command.
 --
--- A full server may evict the lock, which needs its TTL because version 0.1 overwrites a lock without one. So it has a
--- copy, a lasting key from which any script here restores it:
+-- A full server may evict the lock, whose TTL is its lease. So it has a copy, a lasting key from which any script here
+-- restores it:
 --   8   end of the lease (us)
---   8   expiry of the minimum fence (us), or 0 if the copy is not sealed
+--   8   expiry of the minimum fence (us), or 0 if that key keeps its TTL
 -- Then the lock without its queue.
 --
--- Version 0.1 releases a lock without removing its copy, but sets the TTL of the minimum fence whenever it gets a lock.
--- So that key is the seal: it has no TTL while the copy is valid.
+-- While the copy has its expiry, the minimum fence has no TTL, so it cannot be evicted either. Version 0.2 restores
+-- such a lock only if that TTL is missing, and gives a waiting caller a copy only if its ticket follows a semicolon.
 
 local lock_key, min_fence_key, copy_key = KEYS[1], KEYS[2], KEYS[3]
 
@@ -64,15 +64,15 @@ end
 
 local now = server_time()
 local stored = redis.call('MGET', lock_key, min_fence_key, copy_key)
-local copied_until, sealed_until, copy = 0, 0, stored[3] and string.sub(stored[3], 17)
+local copied_until, min_fence_until, copy = 0, 0, stored[3] and string.sub(stored[3], 17)
 if copy and string.sub(copy, 1, 4) == MAGIC then
-  copied_until, sealed_until = struct.unpack('>I8I8', stored[3])
+  copied_until, min_fence_until = struct.unpack('>I8I8', stored[3])
 end
 
 -- Returns the lock and the minimum fence. Either can be nil.
 local function read_lock()
   local text, lease_left = stored[1], math.floor((copied_until - now) / 1000)
-  if not text and lease_left > 0 and (sealed_until == 0 or redis.call('PTTL', min_fence_key) == -1) then
+  if not text and lease_left > 0 then
     text = copy
     -- A full server accepts this first write, and then all others.
     redis.call('UNLINK', lock_key)
@@ -94,18 +94,18 @@ local function write_lock(lock, queue, ...)
 end
 
 -- Lets the minimum fence expire by its TTL again.
-local function unseal()
+local function restore_min_fence_ttl()
   if stored[2] then
-    restore_ttl(min_fence_key, math.ceil((sealed_until - now) / 1000))
+    restore_ttl(min_fence_key, math.ceil((min_fence_until - now) / 1000))
   end
 end
 
--- Copies a lock whose lease ends in `lease_left` ms. With a `min_fence`, it stores that as the seal, for `ttl` ms.
+-- Copies a lock whose lease ends in `lease_left` ms. With a `min_fence`, it also stores that, for `ttl` ms.
 local function write_copy(lock, lease_left, min_fence, ttl)
   if min_fence then
     redis.call('SET', min_fence_key, struct.pack('>I8', min_fence))
   else
-    unseal()
+    restore_min_fence_ttl()
   end
   local ends_at = now + lease_left * 1000
   redis.call('SET', copy_key, struct.pack('>I8I8', ends_at, min_fence and now + ttl * 1000 or 0) .. header_of(lock, 0))

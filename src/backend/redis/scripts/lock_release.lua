@@ -26,12 +26,6 @@ local function publish_grant(channel, grant)
   return is_here and receivers > 0
 end
 
-local function remove_copy()
-  unseal()
-  redis.call('UNLINK', copy_key)
-  unschedule(copy_key)
-end
-
 local lock, min_fence = read_lock()
 if not lock then
   return NOT_HELD
@@ -73,15 +67,7 @@ while next_position <= #text do
   if publish_grant(channel_prefix .. inbox, grant) then
     write_lock(lock, string.sub(text, next_position), 'PX', lease)
     local new_min_fence = min_fence_ttl ~= '' and lock.fence
-    if string.sub(ticket, 1, 1) == ';' then
-      write_copy(lock, lease, new_min_fence, min_fence_ttl)
-    else
-      -- This caller would release the lock without removing its copy.
-      remove_copy()
-      if new_min_fence then
-        redis.call('SET', min_fence_key, struct.pack('>I8', new_min_fence), 'PX', min_fence_ttl)
-      end
-    end
+    write_copy(lock, lease, new_min_fence, min_fence_ttl)
     if removes_min_fence and not new_min_fence then
       redis.call('UNLINK', min_fence_key)
     end
@@ -90,7 +76,9 @@ while next_position <= #text do
 end
 
 redis.call('UNLINK', lock_key)
-remove_copy()
+restore_min_fence_ttl()
+redis.call('UNLINK', copy_key)
+unschedule(copy_key)
 if removes_min_fence then
   redis.call('UNLINK', min_fence_key)
 end

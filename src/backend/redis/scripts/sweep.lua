@@ -9,7 +9,7 @@ local now = server_time()
 read_or_reset('ZREMRANGEBYSCORE', KEYS[#KEYS], REMOVED, REMOVED)
 
 -- Returns the expiry of a key, and for the copy of a lock that of its minimum fence. Returns nothing if the key has a
--- TTL, which only version 0.1 sets.
+-- TTL, as one that version 0.1 has stored.
 local function expiry_of(key, is_lock)
   if redis.call('PTTL', key) ~= -1 then
     return nil
@@ -26,7 +26,7 @@ local position = 1
 while position < #KEYS do
   local key = KEYS[position]
   local is_lock = string.sub(key, -2) == ':c'
-  local expires_at, sealed_until = expiry_of(key, is_lock)
+  local expires_at, min_fence_until = expiry_of(key, is_lock)
 
   if expires_at and expires_at > now then
     schedule(key, expires_at)
@@ -35,7 +35,7 @@ while position < #KEYS do
       redis.call('UNLINK', key)
     end
     if is_lock then
-      restore_ttl(KEYS[position + 1], sealed_until and math.ceil((sealed_until - now) / 1000) or retention)
+      restore_ttl(KEYS[position + 1], min_fence_until and math.ceil((min_fence_until - now) / 1000) or retention)
     end
     unschedule(key)
   end
