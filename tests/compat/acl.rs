@@ -40,12 +40,13 @@ fn with_user(url: &str) -> String {
 async fn assert_everything_works(servers: &[Server], url: &str) {
     for versions in Version::PAIRS.into_iter().chain([[Checkout, Checkout]]) {
         let fleet = MixedFleet::start(versions, servers, &with_user(url), &[]).await;
-        fleet.burst_runs_once().await;
+        fleet.burst_receives_whole_results().await;
+        fleet.job_runs_once().await;
         fleet.lock_has_one_holder().await;
-        fleet.stream_reaches_the_other().await;
+        fleet.stream_arrives_whole().await;
         fleet.permits_are_shared().await;
         fleet.duplicate_waits_for_the_first_attempt().await;
-        fleet.stored_results_are_hits().await;
+        fleet.stored_data_opens().await;
         fleet.write_during_a_flight_prevents_its_storing().await;
         fleet.writes_reach_the_other().await;
         fleet.follower_replaces_a_leader_without_a_result().await;
@@ -108,5 +109,8 @@ async fn released_permissions_suffice_in_another_database() {
     create_user(&servers[0], &[&Permissions::released().on_a_server, "+select"]).await;
     let url = with_user(&format!("{}3", servers[0].url()));
 
-    MixedFleet::start([Version::Release, Checkout], &servers, &url, &[]).await.stored_results_are_hits().await;
+    for writer in [Version::Release, Checkout] {
+        MixedFleet::start([writer, Checkout], &servers, &url, &[]).await.stored_data_opens().await;
+        let () = servers[0].run(&["FLUSHALL"]).await;
+    }
 }

@@ -77,6 +77,14 @@ pub async fn assert_open(replica: &Replica) {
     for (request, text) in samples().into_iter().chain(admitted) {
         assert_serves(replica, &request, ("hit", text)).await;
     }
+    assert_stay_apart(replica).await;
+}
+
+/// Fails if an audience receives the response of another one. Its own may be a miss.
+pub async fn assert_stay_apart(replica: &Replica) {
+    for (request, text) in samples() {
+        assert_eq!(replica.request(&request, &page(&[], text)).await.content.body, text, "{request:?}");
+    }
 
     let strangers = [
         get(on("/{*rest}"), Credentials::IgnoredHeader, REPORT),
@@ -101,7 +109,7 @@ impl MixedFleet<'_> {
         let staff = a.ask::<Served<Page>>(send(Credentials::IgnoredHeader, "for staff"));
         self.until_leading(1).await;
         let visitor = b.ask::<Served<Page>>(send(Credentials::Default, "please sign in"));
-        until(true, async || self.has_follower().await).await;
+        self.until_following_or_running(0).await;
         a.execute(Command::Hold(false)).await;
         assert_eq!([staff.await.content.body, visitor.await.content.body], ["for staff", "please sign in"]);
 

@@ -1,4 +1,7 @@
 //! A rolling deploy: a replica of the release and one of the checkout on one Redis. Each scenario runs with both in each role.
+//!
+//! Locks, jobs and idempotency keys must exclude each other, and invalidations must reach both versions. Flights and cached pages need
+//! not be shared, so no scenario requires that. Where the versions do share one, its result must be whole, and reach nobody else.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +12,7 @@ use serde::de::DeserializeOwned;
 use support::{Server, cluster::Cluster};
 
 use crate::{
-    commands::{Command, Held, Key, Layer, Page, Served, Value},
+    commands::{Command, Held, Key, Layer, Page, Request, Served, Value},
     fixture::Fixture,
     observe::until,
     process::{Replica, Version},
@@ -43,21 +46,33 @@ macro_rules! in_both_roles {
     };
 }
 
+/// Defines these scenarios twice: with the keys that the versions derive, and with keys under which they share no page and no flight.
+macro_rules! with_and_without_shared_pages {
+    ($($scenario:ident [$($flag:literal),*];)*) => {
+        in_both_roles! { $($scenario [$($flag),*];)* }
+
+        mod own_variants {
+            use super::*;
+
+            in_both_roles! { $($scenario ["--own-variants" $(, $flag)*];)* }
+        }
+    };
+}
+
 // A scenario belongs here if its failure would cost a wrong or outdated result, a repeated effect, or the limit of a database.
-in_both_roles! {
-    burst_runs_once [];
+with_and_without_shared_pages! {
+    burst_receives_whole_results [];
     follower_replaces_a_leader_without_a_result [];
-    stored_results_are_hits [];
+    stored_data_opens [];
     audiences_stay_apart [];
-    nested_layers_share_hits_and_writes [];
-    value_for_errors_is_a_miss_for_the_other [];
-    stream_reaches_the_other [];
+    stream_arrives_whole [];
     broken_stream_resumes_on_the_other [];
 
     writes_reach_the_other [];
+    writes_reach_the_pages_of_both [];
     writes_reach_the_near_cache ["--near-cache"];
+    writes_reach_nested_layers [];
     write_during_a_flight_prevents_its_storing [];
-    purge_all_reaches_results_without_tags [];
     write_without_a_rule_reaches_all_pages [];
     purge_tags_reach_all_hosts [];
     rules_reach_the_other [];
@@ -65,31 +80,30 @@ in_both_roles! {
     expiries_reach_the_other [];
     failed_write_expires_the_pages_of_the_other [];
     grpc_write_reaches_the_replies_of_the_other [];
+}
+
+in_both_roles! {
+    pages_for_other_headers_are_misses ["--default-key"];
+
+    value_for_errors_is_a_miss_for_the_other [];
+    purge_all_reaches_results_without_tags [];
     group_write_reaches_the_other [];
     late_commit_reaches_the_other [];
+    lost_writer_is_purged_by_the_other [];
+    write_waits_for_the_lag_of_the_other [];
 
     lock_has_one_holder [];
     evicted_lock_stays_taken [];
+    job_runs_once [];
     evicted_job_is_not_repeated [];
     invalidated_job_is_not_restored [];
-    permits_are_shared [];
-    limit_holds_after_each_has_used_it [];
     duplicate_waits_for_the_first_attempt [];
     attempt_of_a_dead_replica_is_not_repeated [];
     write_with_a_large_response_is_not_repeated [];
     multipart_retry_is_replayed [];
-}
 
-/// The same with the default key, which has the headers of the request.
-mod default_key {
-    use super::*;
-
-    in_both_roles! {
-        pages_for_other_headers_are_misses ["--default-key"];
-        writes_reach_the_other ["--default-key"];
-        writes_reach_the_near_cache ["--near-cache", "--default-key"];
-        writes_reach_the_pages_of_both ["--default-key"];
-    }
+    permits_are_shared [];
+    limit_holds_after_each_has_used_it [];
 }
 
 /// Fails if the versions do not work together in a database other than 0, which their messages name.
@@ -165,29 +179,44 @@ impl<'a> MixedFleet<'a> {
         Self { servers, database, a: Replica::start(a, url, flags).await, b: Replica::start(b, url, flags).await }
     }
 
-    /// Fails if `b` does not wait for a flight of `a`, or cannot read its result: in the notice, after it, or from an upload.
-    pub async fn burst_runs_once(&self) {
+    fn has_one_version(&self) -> bool {
+        self.a.version == self.b.version
+    }
+
+    /// Fails if `b` follows a flight of `a`, and cannot read its result: in the notice, after it, or from an upload.
+    pub async fn burst_receives_whole_results(&self) {
         for length in [10, 20_000, 200_000] {
             let request = get(&format!("/burst/{length}"), &[]);
             let page = page(&[("etag", "\"burst\"")], &noise(length));
-            let replies: Vec<Served<Page>> = self.burst(Command::Request { request, page: page.clone() }, 10).await;
-            assert!(replies.iter().any(|served| served.outcome == "joined elsewhere"));
+            let (follows, replies) =
+                self.burst::<Served<Page>>(Command::Request { request, page: page.clone() }, 10).await;
+            assert_eq!(replies.iter().any(|served| served.outcome == "joined elsewhere"), follows);
             replies.into_iter().for_each(|served| assert_whole(served.content, &page));
         }
 
         // Without a TTL, a request that arrives after the flight runs again. Only the first one is known to have arrived.
         let request = request(Layer::Uncached, "GET", "/burst", &[], "");
-        let replies: Vec<Served<Page>> = self.burst(Command::Request { request, page: page(&[], "once") }, 1).await;
-        assert_eq!((&*replies[0].outcome, &*replies[0].content.body), ("joined elsewhere", "once"));
+        let (follows, replies) =
+            self.burst::<Served<Page>>(Command::Request { request, page: page(&[], "once") }, 1).await;
+        let outcome = if follows { "joined elsewhere" } else { "led" };
+        assert_eq!((&*replies[0].outcome, &*replies[0].content.body), (outcome, "once"));
 
         let run = Command::Run { key: Key::Text("burst".into()), value: value("once", &[]) };
-        assert!(self.burst::<Served<Value>>(run, 10).await.iter().all(|served| served.content.text == "once"));
-        let job = Command::RunStrict { key: Key::Text("job".into()), value: value("once", &[]) };
-        assert!(self.burst::<Value>(job, 10).await.iter().all(|value| value.text == "once"));
+        let (_, replies) = self.burst::<Served<Value>>(run, 10).await;
+        assert!(replies.iter().all(|served| served.content.text == "once"));
     }
 
-    /// Sends a command this many times to each replica while `a` leads, and returns the replies of `b`. Fails unless one of all runs.
-    async fn burst<T: DeserializeOwned>(&self, command: Command, callers: usize) -> Vec<T> {
+    /// Fails if `b` starts a job that `a` is running, or does not receive its result.
+    pub async fn job_runs_once(&self) {
+        let job = Command::RunStrict { key: Key::Text("job".into()), value: value("once", &[]) };
+        let (follows, replies) = self.burst::<Value>(job, 10).await;
+        assert!(follows, "both replicas have run the job");
+        assert!(replies.iter().all(|value| value.text == "once"));
+    }
+
+    /// Sends a command this many times to each replica while `a` leads. Returns whether `b` has followed, and its replies. Fails unless
+    /// each flight runs once.
+    async fn burst<T: DeserializeOwned>(&self, command: Command, callers: usize) -> (bool, Vec<T>) {
         let Self { a, b, .. } = self;
         let before = (a.executions().await, b.executions().await);
         let send = |replica: &Replica| (0..callers).map(|_| replica.ask::<T>(command.clone())).collect::<Vec<_>>();
@@ -196,7 +225,7 @@ impl<'a> MixedFleet<'a> {
         let leading = send(a);
         self.until_leading(before.0 + 1).await;
         let following = send(b);
-        until(true, async || self.has_follower().await).await;
+        let follows = self.until_following_or_running(before.1).await;
         a.execute(Command::Hold(false)).await;
 
         let mut replies = Vec::new();
@@ -204,11 +233,13 @@ impl<'a> MixedFleet<'a> {
             replies.push(reply.await);
         }
         a.execute(Command::Drain).await;
-        assert_eq!((a.executions().await, b.executions().await), (before.0 + 1, before.1), "executions");
-        replies.split_off(callers)
+        b.execute(Command::Drain).await;
+        let expected = (before.0 + 1, before.1 + u64::from(!follows));
+        assert_eq!((a.executions().await, b.executions().await), expected, "executions");
+        (follows, replies.split_off(callers))
     }
 
-    /// Fails if `b` does not wait for a renewed lease of `a`, receives what `a` must not share, or does not take over. It kills `a`.
+    /// Fails if `b` follows `a`, and then ignores its renewed lease, receives what it must not share, or does not take over. It kills `a`.
     pub async fn follower_replaces_a_leader_without_a_result(&self) {
         let Self { a, b, .. } = self;
         let failure = Page { status: 500, ..page(&[], "of a") };
@@ -222,8 +253,9 @@ impl<'a> MixedFleet<'a> {
             self.until_leading(before.0 + 1).await;
 
             let follower = b.ask::<Served<Page>>(request(page(&[], "of b")));
-            until(true, async || self.has_follower().await).await;
-            assert_eq!(b.executions().await, before.1, "{path}: `b` has not waited");
+            if self.until_following_or_running(before.1).await {
+                assert_eq!(b.executions().await, before.1, "{path}: `b` has not waited");
+            }
             if result.is_some() {
                 a.execute(Command::Hold(false)).await;
                 assert_eq!(leader.await.content.body, "of a", "{path}");
@@ -252,6 +284,19 @@ impl<'a> MixedFleet<'a> {
         until(true, async || self.of_the_flight("d").await.is_some_and(is_far)).await;
     }
 
+    /// Waits until `b` follows the flight of `a`, or has more than these executions. Returns whether it follows, which it must only if
+    /// both have the same version.
+    pub async fn until_following_or_running(&self, executions: u64) -> bool {
+        let mut follows = false;
+        until(true, async || {
+            follows = self.has_follower().await;
+            follows || self.b.executions().await > executions
+        })
+        .await;
+        assert!(follows || !self.has_one_version(), "replicas of one version do not share a flight");
+        follows
+    }
+
     pub async fn has_follower(&self) -> bool {
         self.of_the_flight("w").await.is_some_and(|inboxes| !inboxes.is_empty())
     }
@@ -271,9 +316,14 @@ impl<'a> MixedFleet<'a> {
         None
     }
 
-    pub async fn stored_results_are_hits(&self) {
+    /// Fails if `b` misses a value, a job, an idempotency key or an invalidation of `a`, or serves a page of `a` wrongly.
+    pub async fn stored_data_opens(&self) {
         samples::write(&self.a).await;
-        samples::assert_open(&self.b, Fixture::Release).await;
+        if self.has_one_version() {
+            samples::assert_open(&self.b, Fixture::Release).await;
+        } else {
+            samples::assert_open_beside_the_writer(&self.b).await;
+        }
     }
 
     /// Fails if a page that `a` has stored for one header answers a request to `b` with another one, or with none.
@@ -288,7 +338,7 @@ impl<'a> MixedFleet<'a> {
         }
     }
 
-    /// Fails if a write of `a` misses a copy of a page, while each version has its own.
+    /// Fails if a write of `a` misses a page that both replicas have cached, each with its own copy or with a common one.
     async fn writes_reach_the_pages_of_both(&self) {
         let by_rule = request(Layer::Rules, "PUT", "/articles/first/favorite", &[], "");
         let by_rule = (Cached::Page("/articles"), Command::Request { request: by_rule, page: page(&[], "") });
@@ -357,6 +407,18 @@ impl<'a> MixedFleet<'a> {
             assert_eq!(a.run(&key, &value("new", &[])).await.content.text, "new", "{key:?}");
             assert_eq!(b.run(&key, &value("not shared", &[])).await.content.text, "new", "{key:?}");
         }
+
+        let read = get("/written-flight", &[]);
+        let before = a.executions().await;
+        a.execute(Command::Hold(true)).await;
+        let leader = a.ask::<Served<Page>>(Command::Request { request: read.clone(), page: page(&[], "old") });
+        self.until_leading(before + 1).await;
+
+        b.request(&Request { method: "PUT".into(), ..read.clone() }, &page(&[], "")).await;
+        a.execute(Command::Hold(false)).await;
+        leader.await;
+        a.execute(Command::Drain).await;
+        assert_eq!(a.request(&read, &page(&[], "new")).await.content.body, "new");
     }
 
     /// Not among the scenarios for a cluster, where a message reaches such results some time after the purge.

@@ -45,6 +45,10 @@ enum Read {
 }
 
 impl Read {
+    fn is_value(&self) -> bool {
+        matches!(self, Self::Value(..) | Self::SettlingValue(_))
+    }
+
     /// Returns the text that `replica` serves. If the work runs, it returns `text`.
     async fn on(&self, replica: &Replica, text: &str) -> Served<String> {
         let send = async |request, page| {
@@ -89,6 +93,17 @@ impl Read {
         if matches!(effect, Expired) {
             let refreshed = Served { outcome: "hit".to_owned(), content: "new".to_owned() };
             until(refreshed, async || self.on(replica, "new").await).await;
+        }
+    }
+
+    /// Like `assert_shows`, but without the outcome, which depends on whether `replica` shares the result with another one.
+    async fn assert_is_current(&self, effect: Effect, replica: &Replica) {
+        let read = async || self.on(replica, "new").await.content;
+        match effect {
+            Kept => assert_eq!(read().await, "old", "{self:?}"),
+            Removed => assert_eq!(read().await, "new", "{self:?}"),
+            Settling => assert_eq!(read().await, "new in a window", "{self:?}"),
+            Expired | Fallback => until("new".to_owned(), read).await,
         }
     }
 }
@@ -270,12 +285,16 @@ fn results(samples: &[Sample]) -> impl Iterator<Item = &(Read, Effect)> {
     samples.iter().flat_map(|sample| &sample.results)
 }
 
-/// Makes `reader` cache the results of each sample, and `writer` apply its writes.
+/// Makes both replicas cache the results of each sample, and `writer` apply its writes.
 async fn apply(samples: &[Sample], reader: &Replica, writer: &Replica) {
     for Sample { writes, results } in samples {
         for (read, _) in results {
             assert_eq!(read.on(reader, "old").await.outcome, "led", "{read:?}");
-            // Otherwise a result that was never stored, or has another key there, would pass for a removed one.
+            if !read.is_value() {
+                read.on(writer, "old").await;
+            }
+            // Otherwise a result that was never stored would pass for a removed one.
+            read.assert_shows(Kept, reader).await;
             read.assert_shows(Kept, writer).await;
         }
 
@@ -299,10 +318,20 @@ pub async fn write(replica: &Replica) {
 /// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
 pub async fn assert_open(replica: &Replica, fixture: Fixture) {
     for (read, effect) in results(&all()) {
-        let is_value = matches!(read, Read::Value(..) | Read::SettlingValue(_));
         // The window of a write still counts for a page that is a miss anyway.
-        let is_unchanged = is_value || fixture.has_marked_pages() || matches!(effect, Settling);
+        let is_unchanged = read.is_value() || fixture.has_marked_pages() || matches!(effect, Settling);
         read.assert_shows(if is_unchanged { *effect } else { Removed }, replica).await;
+    }
+}
+
+/// The same for a replica that need not find the pages.
+pub async fn assert_nothing_is_outdated(replica: &Replica) {
+    for (read, effect) in results(&all()) {
+        if read.is_value() {
+            read.assert_shows(*effect, replica).await;
+        } else if !matches!(effect, Kept) {
+            read.assert_is_current(*effect, replica).await;
+        }
     }
 }
 
@@ -348,27 +377,32 @@ impl MixedFleet<'_> {
     pub async fn write_without_a_rule_reaches_all_pages(&self) {
         let layer = &Layer::DefaultReach;
         let results = vec![(get(layer, "/items/7"), Removed), (get(layer, "/list"), Removed)];
-        self.assert_writes_reach_b(&[Sample { writes: vec![put(layer, "/items/7", 200)], results }]).await;
+        self.assert_writes_reach_both(&[Sample { writes: vec![put(layer, "/items/7", 200)], results }]).await;
     }
 
     /// Fails if `a` purges other tags than the responses of `b` have.
     pub async fn rules_reach_the_other(&self) {
-        self.assert_writes_reach_b(&rules()).await;
-        self.assert_writes_reach_b(&from_files()).await;
+        self.assert_writes_reach_both(&rules()).await;
+        self.assert_writes_reach_both(&from_files()).await;
 
         let files = vec![(get(&Layer::Rules, "/files/x/y?raw"), Removed), (get(&Layer::Rules, "/files/x/z"), Kept)];
-        self.assert_writes_reach_b(&[Sample { writes: vec![put(&Layer::Rules, "/files/x%2Fy", 200)], results: files }])
-            .await;
+        self.assert_writes_reach_both(&[Sample {
+            writes: vec![put(&Layer::Rules, "/files/x%2Fy", 200)],
+            results: files,
+        }])
+        .await;
 
         // A layer that does not have the rule yet depends on the tags in the record.
         let without_rules = get(&Layer::Plain, "/profiles/bob");
-        get(&Layer::Rules, "/profiles/bob").on(&self.a, "old").await;
+        for replica in [&self.a, &self.b] {
+            get(&Layer::Rules, "/profiles/bob").on(replica, "old").await;
+        }
         without_rules.assert_shows(Kept, &self.b).await;
         self.a.ask::<Served<Page>>(put(&Layer::Rules, "/user", 200)).await;
         without_rules.assert_shows(Removed, &self.b).await;
     }
 
-    /// Fails if `writes` or the `PurgeTags` of a call on `a` miss a reply that `b` has stored.
+    /// Fails if `writes` or the `PurgeTags` of a call on `a` miss a reply that either replica has stored.
     pub async fn grpc_write_reaches_the_replies_of_the_other(&self) {
         let with_writes = Layer::GrpcWith(json!({ "writes": ["/shop.Catalog/Edit"] }).to_string());
         let find = |layer: &Layer, host: &str, tag: &str| {
@@ -389,35 +423,42 @@ impl MixedFleet<'_> {
             let mut reply = grpc_reply("old");
             reply.headers.extend(lines(&[("cache-groups", &format!("\"{tag}\""))]));
             assert_eq!(self.b.request(&find(&Layer::Grpc, host, tag), &reply).await.outcome, "led");
-            self.b.execute(Command::Drain).await;
-            Read::Reply(find(&with_writes, host, tag)).assert_shows(Kept, &self.a).await;
+            self.a.request(&find(&with_writes, host, tag), &reply).await;
+            for replica in [&self.a, &self.b] {
+                Read::Reply(find(&with_writes, host, tag)).assert_shows(Kept, replica).await;
+            }
         }
 
         edit(&[("x-purge-tag", "tea")]).await;
         for (host, tag, effect) in replies {
             Read::Reply(find(&Layer::Grpc, host, tag)).assert_shows(effect, &self.b).await;
+            Read::Reply(find(&with_writes, host, tag)).assert_is_current(effect, &self.a).await;
         }
-        self.b.execute(Command::Drain).await;
 
         edit(&[]).await;
         for (host, tag, _) in replies {
-            Read::Reply(find(&with_writes, host, tag)).assert_shows(Removed, &self.a).await;
+            let read = Read::Reply(find(&with_writes, host, tag));
+            for replica in [&self.b, &self.a] {
+                assert_eq!(read.on(replica, "newer").await.content, "newer", "{read:?}");
+            }
         }
     }
 
     /// Fails if `b` does not see a window that `a` has opened, or if the result that it stores meanwhile lasts for its whole TTL.
     pub async fn windows_reach_the_other(&self) {
         let samples = windows();
-        self.assert_writes_reach_b(&samples).await;
+        self.assert_writes_reach_both(&samples).await;
 
         for (read, _) in results(&samples).filter(|(_, effect)| matches!(effect, Settling)) {
-            until("newer in a window".to_owned(), async || read.on(&self.a, "newer").await.content).await;
+            for replica in [&self.a, &self.b] {
+                until("newer in a window".to_owned(), async || read.on(replica, "newer").await.content).await;
+            }
         }
     }
 
     /// Fails if `b` ignores an expiry by `a`, or takes it for a removal.
     pub async fn expiries_reach_the_other(&self) {
-        self.assert_writes_reach_b(&expiries()).await;
+        self.assert_writes_reach_both(&expiries()).await;
     }
 
     /// Fails if the pages of `b` stay fresh after a write has failed on `a`, or no longer replace errors.
@@ -428,11 +469,18 @@ impl MixedFleet<'_> {
         for (read, _) in results(&samples) {
             until("stale".to_owned(), async || read.during_an_outage(&self.b).await.outcome).await;
         }
-        assert_effects(&samples, &self.b).await;
+        self.assert_effects_on_both(&samples).await;
     }
 
-    async fn assert_writes_reach_b(&self, samples: &[Sample]) {
+    async fn assert_writes_reach_both(&self, samples: &[Sample]) {
         apply(samples, &self.b, &self.a).await;
+        self.assert_effects_on_both(samples).await;
+    }
+
+    async fn assert_effects_on_both(&self, samples: &[Sample]) {
         assert_effects(samples, &self.b).await;
+        for (read, effect) in results(samples) {
+            read.assert_is_current(*effect, &self.a).await;
+        }
     }
 }

@@ -43,6 +43,15 @@ pub async fn assert_depths_open(replica: &Replica) {
     }
 }
 
+/// Fails if a visitor receives a protected page, or staff the login page. Each page may be a miss.
+pub async fn assert_depths_stay_apart(replica: &Replica) {
+    for path in ["/staff/report", "/staff/home"] {
+        for (request, text) in [(of_visitor(path), "please sign in"), (of_staff(Layer::Guarded, path), "for staff")] {
+            assert_eq!(replica.request(&request, &page(&[], "for staff")).await.content.body, text, "{request:?}");
+        }
+    }
+}
+
 /// Fails if a page that records only its depth is served.
 pub async fn assert_depths_miss(replica: &Replica) {
     for path in ["/staff/report", "/staff/home"] {
@@ -79,8 +88,8 @@ pub async fn assert_note_opens(replica: &Replica) {
 }
 
 impl MixedFleet<'_> {
-    /// Fails if a response that `a` has stored is a miss on `b`, has other headers there, or outlasts a write through either replica.
-    pub async fn nested_layers_share_hits_and_writes(&self) {
+    /// Fails if a response outlasts a write through either replica, or has other headers on the replica that has not stored it.
+    pub async fn writes_reach_nested_layers(&self) {
         let Self { a, b, .. } = self;
         // Until its outer layer has met the keyed clone, a replica bypasses a stored response once.
         for (replica, theme) in [(a, "only a"), (b, "only b")] {
@@ -88,19 +97,19 @@ impl MixedFleet<'_> {
         }
 
         for (path, themes) in ROUTES {
-            assert_stores_and_shares(a, b, path, themes, "first").await;
+            assert_both_cache(a, b, path, themes, "first").await;
 
             // Each replica writes to a response of its own and to a response of the other, and then the other one must miss.
             for (round, (writer, other)) in [(b, a), (a, b), (a, b), (b, a)].into_iter().enumerate() {
                 writer.request(&request(Layer::Stacked, "PUT", path, &[], ""), &page(&[], "")).await;
-                assert_stores_and_shares(other, writer, path, themes, &format!("after write {round}")).await;
+                assert_both_cache(other, writer, path, themes, &format!("after write {round}")).await;
             }
         }
     }
 }
 
-/// Fails unless `leader` misses for each theme, and both replicas then serve the same hits.
-async fn assert_stores_and_shares(leader: &Replica, other: &Replica, path: &str, themes: &[&str], text: &str) {
+/// Fails unless `leader` misses for each theme, and both replicas then have a hit with this text.
+async fn assert_both_cache(leader: &Replica, other: &Replica, path: &str, themes: &[&str], text: &str) {
     let headers = [("content-type", "text/html"), ("etag", "\"v1\""), ("link", "</a.css>"), ("link", "</b.css>")];
     let samples = themes.iter().map(|theme| {
         (request(Layer::Stacked, "GET", path, &[("x-theme", theme)], ""), page(&headers, &format!("{theme}, {text}")))
@@ -110,9 +119,10 @@ async fn assert_stores_and_shares(leader: &Replica, other: &Replica, path: &str,
         assert_eq!(leader.request(&request, &page).await.outcome, "led", "{text}: {request:?}");
     }
     for (request, page) in samples {
-        let served = hit(other, &request).await;
-        assert_eq!(served, hit(leader, &request).await, "{text}: {request:?}");
-        assert_whole(served, &page);
+        let is_shared = other.request(&request, &page).await.outcome == "hit";
+        let hits = [hit(leader, &request).await, hit(other, &request).await];
+        assert!(!is_shared || hits[0] == hits[1], "{text}: {hits:?}");
+        hits.into_iter().for_each(|served| assert_whole(served, &page));
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     release,
 };
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
     Release,
     Checkout,

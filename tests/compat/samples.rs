@@ -264,14 +264,46 @@ async fn assert_default_key_opens(replica: &Replica) {
 /// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss. So are the pages
 /// of a fixture that does not mark them.
 pub async fn assert_open(replica: &Replica, fixture: Fixture) {
-    let new_page = page(&[("vary", "accept-language")], "new");
-    let new_value = value("new", &[]);
-
     if fixture.has_marked_pages() {
         assert_pages_hit(replica, fixture).await;
     } else {
         assert_pages_miss(replica, fixture).await;
     }
+    assert_open_apart_from_pages(replica, fixture).await;
+
+    if fixture >= Fixture::Idempotency {
+        shadow::assert_open(replica).await;
+    }
+    if fixture >= Fixture::Rules {
+        invalidation::assert_open(replica, fixture).await;
+    }
+    if fixture == Fixture::Depths {
+        nesting::assert_depths_miss(replica).await;
+    }
+    if fixture >= Fixture::Audiences {
+        nesting::assert_depths_open(replica).await;
+        invalidation::assert_provisional_opens(replica).await;
+        audiences::assert_open(replica).await;
+        shadow::assert_json_opens(replica).await;
+    }
+}
+
+/// The same for the other version of a rolling deploy, for which each page may also be a miss.
+pub async fn assert_open_beside_the_writer(replica: &Replica) {
+    for (request, page) in pages_of(Fixture::Release) {
+        assert_whole(replica.request(&request, &page).await.content, &page);
+    }
+    assert_open_apart_from_pages(replica, Fixture::Release).await;
+
+    invalidation::assert_nothing_is_outdated(replica).await;
+    nesting::assert_depths_stay_apart(replica).await;
+    audiences::assert_stay_apart(replica).await;
+}
+
+/// Checks the samples that need no page to be a hit: values, jobs, idempotency keys, and the pages that were removed.
+async fn assert_open_apart_from_pages(replica: &Replica, fixture: Fixture) {
+    let new_page = page(&[("vary", "accept-language")], "new");
+    let new_value = value("new", &[]);
 
     let others = [(PUT, value("put", &[])), (AFTER_PURGE_TAG, value("after the purge", &["purged"]))];
     for (key, content) in values_of(fixture).into_iter().chain(others) {
@@ -290,23 +322,14 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture) {
 
     if fixture >= Fixture::Idempotency {
         idempotency::assert_open(replica, fixture).await;
-        shadow::assert_open(replica).await;
         permits::use_each_limit(replica, 300).await;
     }
     if fixture >= Fixture::Rules {
         idempotency::assert_uploads_open(replica).await;
-        invalidation::assert_open(replica, fixture).await;
-    }
-    if fixture == Fixture::Depths {
-        nesting::assert_depths_miss(replica).await;
     }
     if fixture >= Fixture::Audiences {
-        nesting::assert_depths_open(replica).await;
-        invalidation::assert_provisional_opens(replica).await;
-        audiences::assert_open(replica).await;
         groups::assert_open(replica).await;
         invalidation::assert_group_writes_open(replica).await;
-        shadow::assert_json_opens(replica).await;
     }
     if fixture >= Fixture::Flights {
         invalidation::assert_wide_open(replica).await;

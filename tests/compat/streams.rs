@@ -35,8 +35,8 @@ pub fn stream(path: &str) -> Stream {
 }
 
 impl MixedFleet<'_> {
-    /// Fails if `b` cannot read the offer, the packets, the parcels or the trailers of `a`, or if `a` cannot read its reports.
-    pub async fn stream_reaches_the_other(&self) {
+    /// Fails if `b` follows `a`, and cannot read its offer, its packets, its parcels or its trailers, or if `a` cannot read the reports.
+    pub async fn stream_arrives_whole(&self) {
         let Self { a, b, .. } = self;
         let stream = stream("/film");
         let before = (a.executions().await, b.executions().await);
@@ -49,8 +49,17 @@ impl MixedFleet<'_> {
         let leader = a.ask::<Served<Download>>(Command::Stream(stream.clone()));
         self.until_leading(before.0 + 1).await;
         let follower = b.ask::<Served<Download>>(Command::Stream(stream.clone()));
-        until(true, async || self.has_follower().await).await;
+        let follows = self.until_following_or_running(before.1).await;
         a.execute(Command::Hold(false)).await;
+
+        if !follows {
+            a.execute(Command::AllowParts(PARTS.len())).await;
+            assert_whole(leader.await, "led", &stream);
+            assert_whole(follower.await, "led", &stream);
+            self.log_commands("-1").await;
+            a.execute(Command::Drain).await;
+            return b.execute(Command::Drain).await;
+        }
 
         for parts in [1, 2] {
             self.pass_on(parts, before.1).await;
@@ -69,7 +78,7 @@ impl MixedFleet<'_> {
         a.execute(Command::Drain).await;
     }
 
-    /// Fails if `b` does not find the head of a stream that began before its request, or does not learn that the body has failed.
+    /// Fails if `b` follows a stream that began before its request, and does not find its head, or does not learn that the body has failed.
     pub async fn broken_stream_resumes_on_the_other(&self) {
         let Self { a, b, .. } = self;
         let stream = stream("/broken");
@@ -81,6 +90,9 @@ impl MixedFleet<'_> {
         self.until_leading(1).await;
         until(true, async || self.of_the_flight("p").await.is_some()).await;
         let follower = b.ask::<Served<Download>>(Command::Stream(stream.clone()));
+        if !self.until_following_or_running(0).await {
+            return assert_whole(follower.await, "led", &stream);
+        }
         self.pass_on(1, 0).await;
         a.execute(Command::AllowParts(2)).await;
 

@@ -8,6 +8,7 @@ use support::Server;
 
 use crate::{
     commands::{Command, Key, LAG, Layer, Page, Served},
+    fleet::MixedFleet,
     observe::until,
     process::{Replica, Version},
     samples::{page, request},
@@ -28,10 +29,11 @@ pub async fn start_writer(version: Version, server: &Server) -> Replica {
     let writer = Replica::start(version, &server.url(), &[]).await;
     assert_eq!([read(&writer, "old").await, read(&writer, "not cached").await], ["old"; 2]);
 
+    let before = writer.executions().await;
     writer.execute(Command::Hold(true)).await;
     let request = request(Layer::DefaultReach, "PUT", "/stock", &[], "");
     let _never_ends = writer.ask::<Served<Page>>(Command::Request { request, page: page(&[], "") });
-    until(2, async || writer.executions().await).await;
+    until(before + 1, async || writer.executions().await).await;
     until(1, async || entries(server).await.len()).await;
     writer
 }
@@ -43,7 +45,7 @@ async fn entries(server: &Server) -> Vec<Vec<u8>> {
 
 /// Fails unless `replica` purges the layer of a writer that is gone. All other writers must have drained.
 pub async fn assert_lost_writer_is_purged(replica: &Replica, server: &Server) {
-    // Ages the entry by a minute, which spares the test the 15 s of silence.
+    // Ages the entry by a minute, which spares the test the 15 s of silence unless a last probe of the writer renews it.
     const AGE: &str = "for _, entry in ipairs(redis.call('ZRANGEBYSCORE', KEYS[1], 1, '+inf')) do
         redis.call('ZINCRBY', KEYS[1], -60000000, entry)
     end";
@@ -91,4 +93,23 @@ pub async fn assert_write_waits(replica: &Replica, server: &Server, lags: &[Stri
     replica.execute(Command::Invalidate(Key::Number(1100))).await;
     assert!(start.elapsed() >= LAG, "with {lags:?}, the write has returned after {:?}", start.elapsed());
     take_lags(server).await;
+}
+
+impl MixedFleet<'_> {
+    /// Fails if `b` keeps its page after a process with the version of `a` has died during a write.
+    pub async fn lost_writer_is_purged_by_the_other(self) {
+        let Self { servers: [server], a, b, .. } = self else { panic!("the scenario has one server") };
+        let version = a.version;
+        // Otherwise `a` could make the purge.
+        drop(a);
+
+        assert_eq!([read(&b, "old").await, read(&b, "not cached").await], ["old"; 2]);
+        drop(start_writer(version, server).await);
+        assert_lost_writer_is_purged(&b, server).await;
+    }
+
+    /// Fails if a write of `b` does not wait for a near cache with the version of `a`.
+    pub async fn write_waits_for_the_lag_of_the_other(&self) {
+        assert_write_waits(&self.b, &self.servers[0], &lags_of(self.a.version).await).await;
+    }
 }

@@ -1,6 +1,6 @@
 //! A replica with layers, a group and a lock on Redis, which executes the [`Command`]s that it receives as `POST /`.
 //!
-//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key]`. It must build with the release and with the checkout.
+//! `compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key | --own-variants]`. It must build with the release and with the checkout.
 
 #[path = "../commands.rs"]
 mod commands;
@@ -66,6 +66,8 @@ struct Replica {
     redis: Redis,
     /// Otherwise the keys trust `Vary`, like those of the pages in the fixtures.
     has_default_key: bool,
+    /// Each request has a header that names this process, so no other replica shares its pages and their flights.
+    has_own_variants: bool,
     work: Arc<Work>,
     metrics: PrometheusHandle,
     retained: sync::Mutex<Vec<Box<dyn Any + Send>>>,
@@ -89,7 +91,10 @@ struct Work {
 async fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [_, address, url, flags @ ..] = &arguments[..] else {
-        return Err("usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key]".into());
+        return Err(
+            "usage: compat-replica --listen ADDRESS REDIS_URL [--near-cache] [--lag] [--default-key | --own-variants]"
+                .into(),
+        );
     };
     let has_flag = |name| flags.iter().any(|flag| flag == name);
     let metrics = PrometheusBuilder::new().install_recorder()?;
@@ -105,7 +110,8 @@ async fn main() -> Result<(), BoxError> {
         .await?;
     let replica = Arc::new(Replica {
         redis,
-        has_default_key: has_flag("--default-key"),
+        has_default_key: has_flag("--default-key") || has_flag("--own-variants"),
+        has_own_variants: has_flag("--own-variants"),
         work: Arc::default(),
         metrics,
         retained: sync::Mutex::default(),
@@ -223,6 +229,7 @@ impl Replica {
         let Request { layer, method, uri, headers, body } = request;
         let mut request = http::Request::builder().method(&*method).uri(uri).extension(page).body(Body::from(body))?;
         *request.headers_mut() = header_map(headers);
+        self.add_own_header(request.headers_mut());
 
         let (head, body) = self.service(layer)?.oneshot(request).await?.into_parts();
         let body = body.collect().await?;
@@ -232,6 +239,12 @@ impl Replica {
             outcome: outcome(&head),
             content: Page { status: head.status.as_u16(), headers: lines(&head.headers), body, trailers },
         })
+    }
+
+    fn add_own_header(&self, headers: &mut HeaderMap) {
+        if self.has_own_variants {
+            headers.insert("x-process", std::process::id().into());
+        }
     }
 
     /// Keeps a clone, because dropping the last layer or group leaves the pool of its limit, and discards the findings of shadow mode.

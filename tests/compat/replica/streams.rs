@@ -20,7 +20,8 @@ use crate::{
 impl Replica {
     pub async fn stream(&self, stream: Stream) -> Result<Served<Download>, BoxError> {
         let expected = parts(&stream).concat();
-        let request = http::Request::get(&stream.uri).body(Body::empty())?;
+        let mut request = http::Request::get(&stream.uri).body(Body::empty())?;
+        self.add_own_header(request.headers_mut());
         let work = Arc::clone(&self.work);
         let app = Router::new().fallback(async move || produce(work, stream).await).layer(self.layer("plain"));
 
