@@ -27,7 +27,7 @@ pub(super) async fn refresh_early(
 
     let started = Instant::now();
     let answer = match refresh.start(context.engine.budget()).await {
-        Some(work) => work.until(&mut submission.own_answer).await,
+        Some(work) => work.until(&mut submission.own_answer.0).await,
         None => None,
     };
     *age += started.elapsed();

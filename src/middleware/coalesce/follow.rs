@@ -177,8 +177,8 @@ async fn rerun(
     };
 
     let own = match answer {
-        Answer::Value(stored, source) => match (source, submission.own_answer.try_recv()) {
-            (Source::Led | Source::Uncoordinated(_), Ok(own)) => own,
+        Answer::Value(stored, source) => match (source, submission.own_answer.take()) {
+            (Source::Led | Source::Uncoordinated(_), Some(own)) => own,
             _ => {
                 return submission
                     .request
@@ -186,10 +186,10 @@ async fn rerun(
                     .then(|| stored_to_response(&context.config, stored, source));
             }
         },
-        Answer::Running(_) | Answer::NotShared => submission.own_answer.await.ok()?,
+        Answer::Running(_) | Answer::NotShared => submission.own_answer.wait().await?,
         Answer::Uncoordinated(work, ..) => {
             tokio::spawn(async move { with_permit(&call, || work(Start::without_flight())).await.is_ok() });
-            submission.own_answer.await.ok()?
+            submission.own_answer.wait().await?
         }
         _ => return None,
     };

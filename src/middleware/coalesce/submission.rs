@@ -31,7 +31,23 @@ pub(super) struct Submission {
     pub(super) call: Call,
     pub(super) request: Arc<SubmittedRequest>,
     /// The engine shares stored responses only. If the request leads, its own response arrives here, with its extensions and its stream.
-    pub(super) own_answer: oneshot::Receiver<LeaderAnswer>,
+    pub(super) own_answer: OwnAnswer,
+}
+
+/// The answer of a request's own work. Several steps of a miss may ask for it, whereas a bare receiver panics if it is awaited after it
+/// has delivered its value or reported its end.
+pub(super) struct OwnAnswer(pub(super) oneshot::Receiver<LeaderAnswer>);
+
+impl OwnAnswer {
+    /// Returns the answer if it has arrived.
+    pub(super) fn take(&mut self) -> Option<LeaderAnswer> {
+        self.0.try_recv().ok()
+    }
+
+    /// Returns `None` if the work ends without an answer, or if an earlier step has taken it.
+    pub(super) async fn wait(&mut self) -> Option<LeaderAnswer> {
+        if self.0.is_terminated() { None } else { (&mut self.0).await.ok() }
+    }
 }
 
 /// The answer to the client of the leader. It is sent before the flight ends, and before the body is complete.

@@ -6,6 +6,8 @@
 pub(super) mod detour;
 mod other_audience;
 mod steps;
+#[cfg(test)]
+mod tests;
 pub(crate) mod warm_up;
 
 pub(crate) use self::steps::Miss;

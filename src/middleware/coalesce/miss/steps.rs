@@ -19,7 +19,7 @@ use crate::{
             queued::Exit,
             ranges::part_index::PartRequest,
             respond::{bad_gateway, not_modified_if_matches, stored_to_response, with_outcome},
-            submission::{LeaderAnswer, LeaderResponse, Submission, SubmittedRequest},
+            submission::{LeaderAnswer, LeaderResponse, OwnAnswer, Submission, SubmittedRequest},
         },
         context::Context,
         inner::{InnerRequest, ReplyResult},
@@ -181,7 +181,7 @@ impl<'a> Miss<'a> {
         }
         let own_refresh = config.refreshes_in_request().then(OwnRefresh::default);
         let call = Call { ancestors, own_refresh, ..config.call(self.started) };
-        (Submission { waiter: None, key: variant, call, request, own_answer }, work)
+        (Submission { waiter: None, key: variant, call, request, own_answer: OwnAnswer(own_answer) }, work)
     }
 
     /// Joins the flight of the variant, or leads a new one with `work`.
@@ -240,7 +240,10 @@ impl<'a> Miss<'a> {
             return Detour::OtherAudience(SignOfAudience::Response(submission, stored, source)).into();
         }
         context.remember_variant(&self.key, &submission.key, &stored);
-        if let (Source::Led | Source::Uncoordinated(_), Ok(own)) = (source, submission.own_answer.try_recv()) {
+        // After any other source, the answer stays in place: `reclaim` needs it if the shared response does not fit this request.
+        if let Source::Led | Source::Uncoordinated(_) = source
+            && let Some(own) = submission.own_answer.take()
+        {
             return self.reply_with_own(own, source.into(), None);
         }
 
@@ -264,9 +267,9 @@ impl<'a> Miss<'a> {
         outcome: Outcome,
         waiter: Option<WaiterHandle<StoredResponse>>,
     ) -> Step {
-        match (&mut submission.own_answer).await {
-            Ok(own) => self.reply_with_own(own, outcome, waiter),
-            Err(_) => self.without_response(&submission),
+        match submission.own_answer.wait().await {
+            Some(own) => self.reply_with_own(own, outcome, waiter),
+            None => self.without_response(&submission),
         }
     }
 
@@ -280,7 +283,7 @@ impl<'a> Miss<'a> {
     /// Handles a flight that shares nothing with the request.
     fn leave_flight(&mut self, mut submission: Submission, reason: Uncoordinated) -> Step {
         // A strict call is refused after its work has run, if the response could not be stored.
-        if let Ok(own) = submission.own_answer.try_recv() {
+        if let Some(own) = submission.own_answer.take() {
             return self.reply_with_own(own, Outcome::Bypassed(reason.into()), None);
         }
 
@@ -325,9 +328,9 @@ impl<'a> Miss<'a> {
         if self.request.is_some() {
             return ControlFlow::Continue(());
         }
-        ControlFlow::Break(match (&mut submission.own_answer).await {
-            Ok(own) => self.reply_with_own(own, Outcome::Led, None),
-            Err(_) => Step::Break(Ok(bad_gateway())),
+        ControlFlow::Break(match submission.own_answer.wait().await {
+            Some(own) => self.reply_with_own(own, Outcome::Led, None),
+            None => Step::Break(Ok(bad_gateway())),
         })
     }
 

@@ -57,7 +57,7 @@ async fn fill_variant(miss: &mut Miss<'_>, mark: &WarmUpRequest) -> Step {
     match &joined.0 {
         Answer::Value(stored, _) if stored.belongs_to(context.access(&miss.key)) => mark.shared(stored),
         Answer::NotShared => {
-            let Ok(own) = (&mut submission.own_answer).await else { return miss.without_response(&submission) };
+            let Some(own) = submission.own_answer.wait().await else { return miss.without_response(&submission) };
             if let LeaderAnswer::Response(Ok(own)) = &own {
                 mark.not_shared(&context.config, &own.response);
             }
