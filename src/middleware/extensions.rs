@@ -17,15 +17,20 @@ const KNOWN_CRATES: [&str; 10] =
     ["axum", "axum_core", "h2", "hyper", "hyper_util", "reqwest", "tonic", "tower_http", "tracing", "tracing_core"];
 
 /// The beginnings of those types of theirs that hold content.
-const CONTENT: [&str; 4] =
-    ["axum::extract::raw_", "axum::response::", "tonic::extensions::Extensions", "tonic::metadata::"];
+const CONTENT: [&str; 5] =
+    ["axum::extract::raw_", "axum::response::", "tonic::extensions::Extensions", "tonic::metadata::", FINAL_URI];
+
+/// The URI at which a chain of redirects has ended. A caller resolves the links in the response against it.
+const FINAL_URI: &str = "tower_http::follow_redirect::RequestUri";
 
 /// The same for the types that describe the connection of a client.
-const CONNECTION: [&str; 3] = [
+const CONNECTION: [&str; 4] = [
     "axum::extract::connect_info::",
     // Only tonic itself can tell whether it contains a client certificate.
     "tonic::transport::server::conn::TlsConnectInfo",
     "tonic::transport::tls::",
+    // It has the process and the user of the peer.
+    "tonic::transport::server::unix::",
 ];
 
 /// If not, every set of extensions counts as unknown.
@@ -51,16 +56,32 @@ impl KnownExtensions {
 
     #[inline]
     pub(crate) fn has_unknown(&self, extensions: &Extensions) -> bool {
-        has_other_than(extensions, |name| self.contains(name))
+        has_other_than(extensions, |name| self.admits(name, extensions))
     }
 
     /// Returns the names of the unknown types.
     pub(crate) fn unknown(&self, extensions: &Extensions) -> Vec<String> {
-        other_than(extensions, |name| self.contains(name))
+        other_than(extensions, |name| self.admits(name, extensions))
+    }
+
+    fn admits(&self, name: &str, extensions: &Extensions) -> bool {
+        self.contains(name) || name == FINAL_URI && extensions.get::<FromReqwest>().is_some()
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
         is_known(name) || self.declared.iter().any(|declared| **declared == *name)
+    }
+}
+
+/// Marks a response of reqwest. Each has a [`FINAL_URI`] that reqwest has already turned into its `url()`, so copies lose nothing.
+#[derive(Clone)]
+struct FromReqwest;
+
+/// Notes what the type `R` of a response's body says about its extensions. An optimized build reduces this to a constant.
+#[inline]
+pub(crate) fn note_body_type<R>(extensions: &mut Extensions) {
+    if type_name::<R>().starts_with("reqwest::") {
+        extensions.insert(FromReqwest);
     }
 }
 
@@ -110,6 +131,7 @@ fn is_known_path(path: &str) -> bool {
     let is_of = |name: &&str| path.strip_prefix(name).is_some_and(|rest| rest.starts_with("::"));
     let is_lifetime = path.starts_with('\'');
     is_lifetime
+        || path.trim_end_matches('>') == "()"
         || KNOWN_CRATES.iter().any(is_of) && !CONTENT.iter().chain(&CONNECTION).any(|start| path.starts_with(start))
 }
 
@@ -170,6 +192,7 @@ mod tests {
     #[test]
     fn types_are_known_by_their_crate() {
         for name in [
+            "()",
             "alloc::sync::Arc<tower_singleflight::middleware::Private>",
             "axum::routing::private_of_a_later_version::Type",
             "hyper::upgrade::OnUpgrade",
@@ -192,6 +215,8 @@ mod tests {
             "shop::Wrapper<tracing::span::Span>",
             "tonic::metadata::map::MetadataMap",
             "tonic::transport::server::conn::TlsConnectInfo<tonic::transport::server::conn::TcpConnectInfo>",
+            "tonic::transport::server::unix::UdsConnectInfo",
+            "tower_http::follow_redirect::RequestUri",
         ] {
             assert!(!is_known(name), "{name}");
         }

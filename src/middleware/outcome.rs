@@ -117,8 +117,9 @@ pub enum BypassReason {
     UniqueHeader,
     /// The request is a [health check or a scrape](crate::docs::keys#health-checks), which each replica answers itself.
     ///
-    /// If the host is an IP address or `localhost`, that includes conventional paths such as `/status`, `/api/status`,
-    /// `/ping` and `/health/db`, so a page with such a path is not cached there.
+    /// That includes the paths `/health`, `/healthz`, `/livez` and `/readyz` on every host. If the host is an IP address or
+    /// `localhost`, it also includes paths such as `/status`, `/api/status`, `/ping` and `/health/db`, so a page with such a path is
+    /// not cached there.
     Probe,
 }
 

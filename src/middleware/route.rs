@@ -27,6 +27,7 @@ use super::{
         methods::{has_method_field, possible_methods},
         probe::is_probe,
         sent_headers::SentHeaders,
+        target::original,
     },
     response::semantics::ResponseSemantics,
 };
@@ -115,7 +116,7 @@ fn complete_key(config: &Config, head: &Parts, key: Key, partition: Option<Vec<u
 fn bypass_read(config: &Config, head: &Parts, reason: BypassReason, content: Content) -> Route {
     let needs_permit = config.limits_bypass(reason)
         && reason != BypassReason::Method
-        && !may_outlast_a_read(&head.headers, &config.identity, content);
+        && !may_outlast_a_read(head, &config.identity, content);
     if needs_permit { Route::LimitedBypass(reason) } else { Route::Bypass(reason) }
 }
 
@@ -149,7 +150,7 @@ fn is_read_by_head(config: &Config, body_key: &BodyKey, head: &Parts) -> bool {
 }
 
 fn has_override(config: &Config, head: &Parts) -> bool {
-    lines_with_reason(&head.headers, &config.identity).any(|(.., reason)| reason == BypassReason::Override)
+    lines_with_reason(head, &config.identity).any(|(.., reason)| reason == BypassReason::Override)
 }
 
 /// Reads the content of a request, and decides where it goes.
@@ -177,7 +178,7 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     let config = &context.config;
     let cookies = config.identity.remove_ambiguous_cookies(head);
     let partition = config.identity.partition(head);
-    let scan = scan_headers(&head.headers, &config.identity, partition.is_some(), Content::Read);
+    let scan = scan_headers((&head.headers, original(head)), &config.identity, partition.is_some(), Content::Read);
     let only_if_cached = is_only_if_cached(&head.headers);
     let key = match content {
         // With an overridden method the request may change something. The scan ends at the first header that makes it bypass.

@@ -145,7 +145,7 @@ pub(crate) fn count_alone(
     reason: BypassReason,
     monitored: &mut MonitoredRequest,
 ) -> CountedCall {
-    monitored.set_header(|| header_with_reason(&head.headers, &context.config.identity, reason));
+    monitored.set_header(|| header_with_reason(head, &context.config.identity, reason));
     let seen = context.diagnostics().on_call(head, Purpose::Bypass(reason));
     let execution = monitored.call_alone(reason.text());
     mark_bypass(&mut head.extensions, context.position(), &execution);

@@ -87,7 +87,7 @@ fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts,
     let in_key = keys.added_headers(head);
     let has_partition = identity.partition(head).is_some();
 
-    for (name, line, reason) in lines_with_reason(&head.headers, identity) {
+    for (name, line, reason) in lines_with_reason(head, identity) {
         match reason {
             BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
             BypassReason::Identity if identity.is_ignored_for_partition(name) => log_due!(

@@ -158,7 +158,7 @@ impl SampledRead {
             bypassing: Inputs::default(),
             keyed: Inputs::default(),
         });
-        let lines = || lines_with_reason(&head.headers, &config.identity);
+        let lines = || lines_with_reason(head, &config.identity);
 
         // The `key` closure of the application must not see the requests that bypass before it is asked.
         let is_asked = head.method == Method::GET && lines().all(|(.., reason)| reason == BypassReason::Identity);

@@ -24,7 +24,10 @@ use http_body_util::BodyExt;
 use tower::{BoxError, Service};
 
 use self::{empty::empty_body, written::after_write};
-use super::body::{frames::AnyBody, reply_body::Reply};
+use super::{
+    body::{frames::AnyBody, reply_body::Reply},
+    extensions::note_body_type,
+};
 use crate::engine::RecentWrite;
 
 /// A service that a layer can wrap. It takes request bodies of type `B`, and returns response bodies of type `R`.
@@ -138,7 +141,8 @@ impl<S: InnerService<B, R>, B: Send + 'static, R: InnerBody> Target for Typed<S,
             let response = service.call(Request::from_parts(head, body));
             drop(service);
 
-            let (head, body) = response.await.map_err(erase)?.into_parts();
+            let (mut head, body) = response.await.map_err(erase)?.into_parts();
+            note_body_type::<R>(&mut head.extensions);
             Ok(Response::from_parts(head, body.map_err(Into::into).boxed_unsync()))
         })
     }

@@ -1,8 +1,14 @@
 //! Requests that bypass the layer. Everything here looks at the request alone.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header, request::Parts};
 
-use super::{conditions::is_condition, header_kind::HeaderKind, identity::Identity};
+use super::{
+    conditions::is_condition,
+    header_kind::HeaderKind,
+    identity::Identity,
+    platforms::is_workload,
+    target::{original, repeats_target},
+};
 use crate::{
     middleware::outcome::BypassReason,
     semantics::headers::{element_names, line_contains, list_contains},
@@ -33,7 +39,7 @@ pub(crate) fn scan<'h>(
     if !matches!(head.method, Method::GET | Method::HEAD) {
         return Err(BypassReason::Method);
     }
-    let scan = scan_headers(&head.headers, identity, has_partition, Content::Forbidden)?;
+    let scan = scan_headers((&head.headers, original(head)), identity, has_partition, Content::Forbidden)?;
     // A declared length proves nothing: the inner service may wait for the end of the stream.
     if is_body_empty { Ok(scan) } else { Err(BypassReason::Content) }
 }
@@ -41,7 +47,7 @@ pub(crate) fn scan<'h>(
 /// Returns the headers of a request, or the reason why it bypasses. One that identifies a user, or asks for an event stream, may
 /// still have a key.
 pub(crate) fn scan_headers<'h>(
-    headers: &'h HeaderMap,
+    (headers, target): (&'h HeaderMap, &Uri),
     identity: &Identity,
     has_partition: bool,
     content: Content,
@@ -50,7 +56,7 @@ pub(crate) fn scan_headers<'h>(
     for (name, line) in headers {
         let kind = HeaderKind::of(name);
         scan.add(name, line, kind);
-        match line_reason((name, kind), line, identity, has_partition, content) {
+        match line_reason(target, (name, kind), line, identity, has_partition, content) {
             None => {}
             Some(BypassReason::Identity) => scan.has_identity = true,
             Some(reason) => return Err(reason),
@@ -61,40 +67,45 @@ pub(crate) fn scan_headers<'h>(
 
 /// Returns the reason why a request with these headers bypasses. It is [`BypassReason::Identity`] only if there is no other.
 pub(crate) fn header_reason(
-    headers: &HeaderMap,
+    head: &Parts,
     identity: &Identity,
     has_partition: bool,
     content: Content,
 ) -> Option<BypassReason> {
-    let scan = scan_headers(headers, identity, has_partition, content);
+    let scan = scan_headers((&head.headers, original(head)), identity, has_partition, content);
     scan.map_or_else(Some, |scan| scan.reason())
 }
 
 /// Returns the header because of which a request bypasses, if it is a header.
-pub(crate) fn header_with_reason(headers: &HeaderMap, identity: &Identity, reason: BypassReason) -> Option<String> {
+pub(crate) fn header_with_reason(head: &Parts, identity: &Identity, reason: BypassReason) -> Option<String> {
     let name = match reason {
         BypassReason::Range => Some(&header::RANGE),
         BypassReason::Directive => Some(&header::CACHE_CONTROL),
-        _ => lines_with_reason(headers, identity).find(|line| line.2 == reason).map(|(name, ..)| name),
+        _ => lines_with_reason(head, identity).find(|line| line.2 == reason).map(|(name, ..)| name),
     };
     name.map(ToString::to_string)
 }
 
 /// Returns the lines because of which a request without a partition bypasses, each with its reason.
 pub(crate) fn lines_with_reason<'h>(
-    headers: &'h HeaderMap,
+    head: &'h Parts,
     identity: &Identity,
 ) -> impl Iterator<Item = (&'h HeaderName, &'h HeaderValue, BypassReason)> {
-    headers.iter().filter_map(|(name, line)| {
+    head.headers.iter().filter_map(|(name, line)| {
         if name == header::ACCEPT && line_contains(line, EVENT_STREAM) {
             return Some((name, line, BypassReason::EventStream));
         }
-        Some((name, line, line_reason((name, HeaderKind::of(name)), line, identity, false, Content::Forbidden)?))
+        Some((
+            name,
+            line,
+            line_reason(original(head), (name, HeaderKind::of(name)), line, identity, false, Content::Forbidden)?,
+        ))
     })
 }
 
 /// Returns the reason why a request with this line bypasses, apart from the media types that it accepts.
 fn line_reason(
+    target: &Uri,
     (name, kind): (&HeaderName, HeaderKind),
     line: &HeaderValue,
     identity: &Identity,
@@ -107,6 +118,8 @@ fn line_reason(
         reason => return reason,
     }
     let identifies_user = match identity.adjust(name, kind) {
+        // Azure App Service adds `X-Original-URL` to every request.
+        HeaderKind::Override if repeats_target(target, line) => false,
         HeaderKind::Override => return Some(BypassReason::Override),
         HeaderKind::Identity => !has_partition && identity.is_identified_by(name, line),
         HeaderKind::Other => !has_partition && identity.is_ignored_for_partition(name),
@@ -145,8 +158,8 @@ pub(crate) fn announces_content(headers: &HeaderMap) -> bool {
 }
 
 /// Returns whether a read has a header with which it may be a write, an upload or an upgrade, whose client would keep a permit.
-pub(crate) fn may_outlast_a_read(headers: &HeaderMap, identity: &Identity, content: Content) -> bool {
-    lines_with_reason(headers, identity).any(|(.., reason)| match reason {
+pub(crate) fn may_outlast_a_read(head: &Parts, identity: &Identity, content: Content) -> bool {
+    lines_with_reason(head, identity).any(|(.., reason)| match reason {
         BypassReason::Override | BypassReason::Upgrade => true,
         BypassReason::Content | BypassReason::Expect => content == Content::Forbidden,
         _ => false,
@@ -170,6 +183,7 @@ pub(crate) struct Scan<'h> {
     host: Option<&'h HeaderValue>,
     has_several_hosts: bool,
     pub(super) has_forwarding: bool,
+    pub(super) has_workload: bool,
     pub(crate) has_cache_control: bool,
     pub(crate) has_conditions: bool,
     /// A header identifies a user.
@@ -196,6 +210,7 @@ impl<'h> Scan<'h> {
             header::ACCEPT if line.as_bytes() == b"*/*" => {}
             header::ACCEPT => self.add_media_types(line),
             _ if is_condition(name) => self.has_conditions = true,
+            _ if kind == HeaderKind::Identity => self.has_workload |= is_workload(name, line),
             _ => self.has_forwarding |= kind == HeaderKind::Forwarding,
         }
     }

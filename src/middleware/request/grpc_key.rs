@@ -123,7 +123,7 @@ impl CallKeys {
         if !keys.is_outgoing && is_probe(head) {
             return Some(BypassReason::Probe);
         }
-        let reason = header_reason(&head.headers, identity, has_partition, Content::Read)?;
+        let reason = header_reason(head, identity, has_partition, Content::Read)?;
         let in_key = || [self.metadata.clone(), keys.added_headers(head)].concat();
         let is_known = reason == BypassReason::Identity && identity.is_known_from(&in_key(), &head.headers);
         if is_known { None } else { Some(reason) }

@@ -4,6 +4,8 @@ use std::mem;
 
 use http::{HeaderName, header};
 
+use super::platforms::{self, Role};
+
 /// The meaning of a request header, as far as its name reveals it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderKind {
@@ -129,6 +131,14 @@ impl HeaderKind {
     }
 
     fn of_custom(name: &str) -> Self {
+        if let Some(role) = platforms::role(name) {
+            return match role {
+                Role::Id | Role::Transit | Role::Address => Self::Other,
+                Role::Target => Self::Forwarding,
+                // `Identity` looks at its value, and at the settings of the application.
+                Role::Workload => Self::Identity,
+            };
+        }
         match name {
             _ if is_harmless(name) => Self::Other,
             "x-http-method"
@@ -154,7 +164,7 @@ fn is_harmless(name: &str) -> bool {
     name.starts_with("sec-")
         || name.starts_with("cmcd-")
         || name.ends_with("user-agent")
-        || matches!(name, "postman-token" | "x-appengine-user-ip" | "x-playback-session-id")
+        || matches!(name, "postman-token" | "x-playback-session-id")
 }
 
 fn identifies_user(name: &str) -> bool {
@@ -241,22 +251,10 @@ pub(super) fn may_contain_query(name: &str) -> bool {
 }
 
 fn contains_target(name: &str) -> bool {
-    let Some(rest) = name.strip_prefix("x-") else {
-        return matches!(
-            name,
-            "cf-visitor"
-                | "cloudfront-forwarded-proto"
-                | "disguised-host"
-                | "fastly-ssl"
-                | "fly-forwarded-port"
-                | "fly-forwarded-ssl"
-                | "forwarded-host"
-                | "forwarded-proto"
-                | "front-end-https"
-                | "was-default-hostname"
-                | "wl-proxy-ssl"
-        );
-    };
+    if platforms::role(name) == Some(Role::Target) {
+        return true;
+    }
+    let Some(rest) = name.strip_prefix("x-") else { return name == "was-default-hostname" };
     let last = rest.bytes().rposition(|byte| byte == b'-').map_or(rest, |hyphen| &rest[hyphen + 1..]);
     if matches!(last, "host" | "https" | "path" | "prefix" | "proto" | "scheme" | "ssl" | "uri" | "url") {
         return true;
@@ -264,18 +262,18 @@ fn contains_target(name: &str) -> bool {
     let is_original = ["forwarded-", "original-", "envoy-original-"].iter().any(|start| rest.starts_with(start));
     // The address of the client is not part of the target.
     let is_address = || last == "for" || rest.contains("-client-");
-    matches!(rest, "forwarded" | "http-destinationurl" | "http-host-override" | "script-name")
-        || (is_original && !is_address())
+    matches!(rest, "forwarded" | "http-destinationurl") || (is_original && !is_address())
 }
 
-/// Returns a line of `Forwarded` without the addresses of clients and proxies.
+/// Returns a line of `Forwarded` without the addresses of clients and proxies, and without the parameters of a hop.
 ///
 /// Many handlers split the line at each `,` and `;`, even within quotes. A parameter is therefore removed only if it is an
 /// address for all of them.
 pub(super) fn without_addresses(line: &[u8]) -> Vec<u8> {
     let element = |element: &[u8]| {
         let pairs = element.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        pairs.filter(|pair| !pair.is_empty() && address_in(pair).is_none()).collect::<Vec<_>>().join(&b';')
+        let counts = |pair: &&[u8]| address_in(pair).is_none() && !platforms::is_transit_parameter(pair);
+        pairs.filter(|pair| !pair.is_empty()).filter(counts).collect::<Vec<_>>().join(&b';')
     };
     line.split(|&byte| byte == b',').map(element).collect::<Vec<_>>().join(&b',')
 }

@@ -6,11 +6,13 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
+    time::Duration,
 };
 
 use http::HeaderName;
 use quick_cache::{Weighter, sync::Cache};
 use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::header_kind::may_contain_query;
@@ -18,6 +20,13 @@ use crate::engine::Recent;
 
 /// After this many values in a row that were all new, a header counts as unique to each request.
 pub(crate) const MAX_NEW_VALUES: u32 = 100;
+
+/// It stops counting as unique once its repeats outnumber its new values by this many. One is too few, because a client's retry repeats
+/// even an id.
+const REPEATS: u32 = 10;
+
+/// It also stops after this time without a new value.
+const QUIET: Duration = Duration::from_secs(60);
 
 /// The number and the greatest length of the sets whose hashes are remembered. A long set counts as one for each KiB.
 const MAX_SETS: usize = 2048;
@@ -39,8 +48,8 @@ pub(crate) struct HeaderSets {
     sets: OnceLock<Cache<Box<[u8]>, Arc<KnownSet>, ByKibibytes>>,
     /// The hashes of lines.
     values: Recent<u64, (), 8192>,
-    /// By the hash of a name.
-    streaks: Recent<u64, Arc<Streak>, 256>,
+    /// By the hash of a name, each with the time of its last new value.
+    streaks: Recent<u64, (Arc<Streak>, Instant), 256>,
 }
 
 struct KnownSet {
@@ -57,7 +66,8 @@ impl Weighter<Box<[u8]>, Arc<KnownSet>> for ByKibibytes {
     }
 }
 
-/// The number of new values of a header since its last repeat. It stays at the limit, because a client's retry repeats even an id.
+/// The number of new values of a header since its last repeat. Beyond [`MAX_NEW_VALUES`], the excess is the number of
+/// repeats that must still arrive before the header is trusted again.
 #[derive(Default)]
 struct Streak(AtomicU32);
 
@@ -99,7 +109,7 @@ impl HeaderSets {
     pub(super) fn hash(&self, set: &HeaderSet) -> Result<SetHash, UniqueValue> {
         let sets = self.sets.get_or_init(|| Cache::with_weighter(MAX_SETS, MAX_SETS as u64, ByKibibytes));
         if let Some(known) = sets.get(set.0.as_slice()) {
-            known.streaks.iter().for_each(|streak| streak.end());
+            known.streaks.iter().for_each(|streak| streak.repeat());
             return Ok(known.hash);
         }
 
@@ -120,21 +130,23 @@ impl HeaderSets {
         let mut streaks = self.streaks.lock();
         let mut counted = Vec::new();
         let mut has_unique_value = false;
+        let now = Instant::now();
 
         for (name, value) in headers {
             let name = xxh3_64(name.as_bytes());
-            let streak = streaks.get(&name).cloned().unwrap_or_else(|| {
-                let streak = Arc::default();
-                streaks.insert(name, Arc::clone(&streak));
-                streak
-            });
-
-            if values.get(&value).is_some() {
-                streak.end();
-            } else {
-                values.insert(value, ());
-                has_unique_value |= !streak.extend();
+            let is_new = values.get(&value).is_none();
+            let (streak, last_new) = streaks.get(&name).cloned().unwrap_or_else(|| (Arc::default(), now));
+            if now - last_new >= QUIET {
+                streak.0.store(0, Ordering::Relaxed);
             }
+
+            if is_new {
+                values.insert(value, ());
+                has_unique_value |= streak.extend();
+            } else {
+                streak.repeat();
+            }
+            streaks.insert(name, (Arc::clone(&streak), if is_new { now } else { last_new }));
             counted.push(streak);
         }
         if has_unique_value { Err(UniqueValue) } else { Ok(counted) }
@@ -142,27 +154,27 @@ impl HeaderSets {
 
     /// Returns whether requests with a new value of this header bypass.
     pub(crate) fn is_unique(&self, name: &str) -> bool {
-        self.streaks.lock().peek(&xxh3_64(name.as_bytes())).is_some_and(|streak| streak.is_at_limit())
+        self.streaks.lock().peek(&xxh3_64(name.as_bytes())).is_some_and(|(streak, _)| streak.is_unique())
     }
 }
 
 impl Streak {
-    /// Returns `false` if it is at its limit already.
+    /// Counts a new value, and returns whether the header was unique before it.
     fn extend(&self) -> bool {
-        self.update(|length| (length < MAX_NEW_VALUES).then_some(length + 1))
+        let extend = |length| if length + 1 == MAX_NEW_VALUES { MAX_NEW_VALUES + REPEATS } else { length + 1 };
+        let before =
+            self.0.update(Ordering::Relaxed, Ordering::Relaxed, |length| extend(length).min(MAX_NEW_VALUES + REPEATS));
+        before > MAX_NEW_VALUES
     }
 
-    /// Most requests find it at zero, and write nothing.
-    fn end(&self) {
-        self.update(|length| (1..MAX_NEW_VALUES).contains(&length).then_some(0));
+    /// Counts a value that was seen before. Most requests find the streak at zero, and write nothing.
+    fn repeat(&self) {
+        let shorten = |length| if length > MAX_NEW_VALUES + 1 { length - 1 } else { 0 };
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |length| (length > 0).then(|| shorten(length)));
     }
 
-    fn update(&self, change: impl FnMut(u32) -> Option<u32>) -> bool {
-        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok()
-    }
-
-    fn is_at_limit(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == MAX_NEW_VALUES
+    fn is_unique(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > MAX_NEW_VALUES
     }
 }
 

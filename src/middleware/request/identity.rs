@@ -12,14 +12,14 @@ use http::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{header_kind::HeaderKind, sent_headers::SentHeaders};
+use super::{header_kind::HeaderKind, platforms::is_workload, sent_headers::SentHeaders};
 use crate::{key::Key, semantics::headers::header_name};
 
 /// Configures which requests identify a user, and which users may share responses.
 ///
 /// By default, a request with `Authorization`, `Cookie`, `X-Api-Key`, `X-Forwarded-User` or a similar header bypasses the layer,
 /// because its response may be personalized. So does a request with a header that may override the method or the URI, such as
-/// `X-HTTP-Method-Override` or `X-Original-URL`.
+/// `X-HTTP-Method-Override`, or an `X-Original-URL` that differs from the request's own target.
 ///
 /// A header identifies a user if its name contains one of these words, with or without hyphens: `account`, `appcheck`,
 /// `appid`, `assertion`, `auth`, `bearer`, `behalf`, `cert`, `claim`, `clientcn`, `clientdn`, `clientid`, `clientverify`,
@@ -35,7 +35,11 @@ use crate::{key::Key, semantics::headers::header_name};
 ///
 /// - `User-Agent` and `X-*-User-Agent`, `Sec-*`, `CMCD-*`, `Postman-Token`, and headers that are [part of the key](super::key::RequestKey::header);
 /// - the client's address and location, such as `X-Forwarded-For` and `CF-IPCountry`, because proxies add them to every request.
-///   [The key](super::key::RequestKey) has the location, and whether the address is private.
+///   [The key](super::key::RequestKey) has the location, and the class of the address;
+/// - the affinity and bot cookies of CDNs and load balancers, such as `AWSALB`, `ARRAffinity` and `__cf_bm`, and their signatures.
+///   A platform's login cookies do identify a user, and so do cookies whose names vary, such as `BIGipServer*`;
+/// - a mesh's name for the calling workload, such as `l5d-client-id`, or an `X-Forwarded-Client-Cert` with SPIFFE ids. It is part
+///   of the key, unless you [ignore](Self::ignore_header) it.
 ///
 /// If handlers check permissions, read [When handlers authorize](crate::docs::getting_started#when-handlers-authorize) before you
 /// ignore a credential.
@@ -138,7 +142,8 @@ impl Identity {
         self
     }
 
-    /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Default: none.
+    /// Ignores cookies by name. A trailing `*` matches any suffix, as in `_ga_*`. Default: only the affinity and bot cookies of
+    /// platforms.
     ///
     /// Use this only for cookies that no handler reads, [even to check a
     /// permission](crate::docs::getting_started#when-handlers-authorize).
@@ -213,9 +218,7 @@ impl Identity {
     pub(crate) fn remove_ambiguous_cookies(&self, head: &mut Parts) -> SentCookies {
         let headers = &mut head.headers;
         let ignored = &self.ignored_cookies;
-        if ignored.is_empty()
-            || !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes()))
-        {
+        if !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes())) {
             return SentCookies { are_changed: false };
         }
 
@@ -260,10 +263,12 @@ impl Identity {
 
     /// Returns whether all headers that identify a user are among `names`.
     pub(super) fn is_known_from(&self, names: &[HeaderName], headers: &HeaderMap) -> bool {
-        let identifies = |(name, line): &(&HeaderName, &HeaderValue)| {
-            self.is_identified_by(name, line) || self.is_ignored_for_partition(name)
-        };
-        headers.iter().filter(identifies).all(|(name, _)| names.contains(name))
+        headers.iter().all(|(name, line)| !self.needs_key(name, line) || names.contains(name))
+    }
+
+    /// Returns whether a request with this line and without a partition shares responses only if the line is in its key.
+    pub(super) fn needs_key(&self, name: &HeaderName, line: &HeaderValue) -> bool {
+        self.is_identified_by(name, line) || self.is_ignored_for_partition(name)
     }
 
     /// Returns whether a header is ignored because the partition replaces it. A request without a partition has no such
@@ -282,7 +287,7 @@ impl Identity {
             && match *name {
                 AUTHORIZATION => !self.rfc9111_authorization || self.setting(name) == Some(true),
                 COOKIE => !cookies::are_all_ignored(&self.ignored_cookies, line.as_bytes()),
-                _ => true,
+                _ => !is_workload(name, line) || self.setting(name) == Some(true),
             }
     }
 

@@ -12,6 +12,7 @@ use super::{
     identity::Identity,
     keyed_headers::{Keyed, forwarded_addresses},
     pattern::{captures, is_valid},
+    platforms::is_workload,
     query::SelectedQuery,
     route_id::route_id,
     target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
@@ -51,12 +52,13 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 ///
 /// | headers | in the key |
 /// |---|---|
-/// | `User-Agent` | for a browser, only whether it is mobile; any other agent, including a bot, counts as itself |
-/// | the client's address: `X-Forwarded-For`, `X-Real-IP`, `Forwarded`, `CF-Connecting-IP` and similar | whether each address is private or public |
-/// | `Baggage` | all members but Sentry's |
+/// | `User-Agent` | for a browser, only its operating system and whether it is mobile; any other agent, including a bot, counts as itself |
+/// | the client's address: `X-Forwarded-For`, `X-Real-IP`, `Forwarded`, `CF-Connecting-IP` and similar | the range of each address that the internet does not route, such as 10/8 or 100.64/10; all other addresses are equal |
+/// | `Baggage` | all members but Sentry's and `session.id` |
 /// | transport: `Connection`, `Keep-Alive`, `TE`, `Via`, `CDN-Loop`, `Priority`, `Date`, `Upgrade-Insecure-Requests` and similar | no |
 /// | request and trace ids: `X-Request-Id`, `traceparent`, `X-B3-*`, `CF-Ray` and similar | no |
 /// | timing and retries: `X-Request-Start`, `X-Timer`, `X-Envoy-Attempt-Count`, `grpc-timeout`, `CMCD-*` and similar | no |
+/// | a platform's ports, nodes, TLS versions and signatures: `X-Client-Port`, `Fly-Region`, `X-Vercel-Proxy-Signature` and similar | no |
 /// | `Referer`, `Sec-Fetch-Site`, `Sec-Fetch-User`, and the client hints `Sec-CH-UA*` | no |
 /// | those that the layer handles: conditions, `Range`, `Cache-Control`, `Pragma`, `Accept-Encoding` | no |
 /// | credentials, and whatever the [`Identity`] ignores | no: the `Identity` decides |
@@ -68,11 +70,11 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 ///
 /// **Proxies.** Even with [`trust_vary`](Self::trust_vary), the key has the headers that forward or rewrite the scheme, host or path:
 ///
-/// - `X-Forwarded-*`, `X-Original-*` and `X-Envoy-Original-*`, except for the client's address;
+/// - `X-Forwarded-*`, `X-Original-*` and `X-Envoy-Original-*`, except for the client's address, the proxy's TLS and HTTP versions,
+///   and an `X-Forwarded-Server` beside `X-Forwarded-Host`;
 /// - `X-*-Host`, and the same with `Https`, `Path`, `Prefix`, `Proto`, `Scheme`, `Ssl`, `Uri` or `Url` as the last word;
-/// - `Forwarded`, without the addresses in `for` and `by`;
-/// - `CF-Visitor`, `CloudFront-Forwarded-Proto`, `Disguised-Host`, `Fastly-SSL`, `Fly-Forwarded-Port`, `Fly-Forwarded-Ssl`,
-///   `Front-End-Https`, `WAS-Default-Hostname`, `WL-Proxy-SSL`, `X-HTTP-Host-Override` and `X-Script-Name`;
+/// - `Forwarded`, without the addresses in `for` and `by`, and without Vercel's signature;
+/// - the platforms' own names for those, such as `CF-Visitor`, `CloudFront-Forwarded-Proto`, `Fastly-SSL` and `X-Script-Name`;
 /// - the headers with which htmx, Turbo, Inertia and similar libraries request a page fragment;
 /// - headers with `_` or `.` in their name, because some servers treat those characters as `-`.
 ///
@@ -331,9 +333,10 @@ impl<'a> RequestKey<'a> {
                 continue;
             }
 
-            let line = line.as_bytes();
             let keyed = match listed.ok_or_else(|| HeaderKind::of(name)) {
+                Err(HeaderKind::Forwarding) if self.names_proxy(name) => continue,
                 Err(HeaderKind::Forwarding) => {
+                    let line = line.as_bytes();
                     set.add(name, |value| {
                         value.extend_from_slice(&self.forwarded_value(name, line));
                         if *name == FORWARDED && !trusts_vary {
@@ -343,18 +346,37 @@ impl<'a> RequestKey<'a> {
                     continue;
                 }
                 Err(HeaderKind::Identity | HeaderKind::Override) => continue,
-                Err(HeaderKind::Other) => Keyed::of_unlisted(name),
+                Err(HeaderKind::Other) => Keyed::of_unlisted(name, line),
                 Ok(keyed) => keyed,
             };
-            if keyed != Keyed::Nothing && !trusts_vary && !identity.covers(name, self.scan.has_partition) {
+            let line = line.as_bytes();
+            if keyed.counts(line) && !trusts_vary && !identity.covers(name, self.scan.has_partition) {
                 set.add(name, |value| keyed.write(line, value));
             }
         }
         set
     }
 
+    /// Returns whether a header names the proxy's own machine, as behind Fastly and Traefik. Handlers take it for the requested host only
+    /// if they have no other.
+    fn names_proxy(&self, name: &HeaderName) -> bool {
+        name.as_str() == "x-forwarded-server" && self.head.headers.contains_key("x-forwarded-host")
+    }
+
+    /// Adds the calling workload. As for a credential, only the `Identity` can ignore it: a handler may authorize by it without `Vary`.
+    fn add_workload(&mut self, identity: &Identity) {
+        let has_partition = self.scan.has_partition;
+        let lines = self.head.headers.iter().filter(|(name, line)| is_workload(name, line));
+        let mut lines: Vec<_> = lines.filter(|(name, _)| !identity.covers(name, has_partition)).collect();
+        lines.sort_by_key(|(name, _)| name.as_str());
+        lines.into_iter().for_each(|(name, line)| self.add("workload", name.as_str(), [line]));
+    }
+
     /// Adds the headers that are in the key by default, unless it trusts `Vary` or bypasses.
     fn add_default_headers(&mut self, identity: &Identity, seen: &HeaderSets) -> Result<(), BypassReason> {
+        if self.scan.has_workload {
+            self.add_workload(identity);
+        }
         if !self.switches.trust_vary && !self.bypasses {
             let hash = seen.hash(&self.default_headers(identity));
             self.header_set = Some(hash.map_err(|UniqueValue| BypassReason::UniqueHeader)?);
@@ -424,8 +446,8 @@ impl<'a> RequestKey<'a> {
     }
 
     fn forwarded_names(&self) -> Vec<&'a HeaderName> {
-        let names = self.head.headers.keys().filter(|name| is_forwarding(name) && !self.ignored.contains(name));
-        let mut names: Vec<_> = names.collect();
+        let names = self.head.headers.keys().filter(|name| is_forwarding(name) && !self.names_proxy(name));
+        let mut names: Vec<_> = names.filter(|name| !self.ignored.contains(name)).collect();
         names.sort_unstable_by_key(|name| name.as_str());
         names
     }

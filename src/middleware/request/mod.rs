@@ -2,12 +2,14 @@
 
 pub(super) mod body_key;
 pub(super) mod classify;
+mod client_class;
 pub(super) mod conditions;
 pub(super) mod effect;
 pub(super) mod gateway;
 pub(super) mod grpc_key;
 pub(super) mod grpc_message;
 pub(super) mod header_kind;
+#[expect(clippy::disallowed_methods, reason = "a verdict about a header expires")]
 pub(super) mod header_sets;
 pub(super) mod identity;
 pub(super) mod key;
@@ -19,6 +21,7 @@ pub(super) mod paths;
 pub(super) mod pattern;
 #[expect(clippy::disallowed_methods, reason = "what a layer knows about other audiences expires")]
 pub(super) mod places;
+mod platforms;
 pub(super) mod position;
 pub(super) mod probe;
 pub(super) mod query;

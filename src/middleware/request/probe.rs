@@ -11,7 +11,7 @@ use http::{
 use super::target::original;
 
 /// The beginnings of `User-Agent`.
-const AGENTS: [&str; 19] = [
+const AGENTS: [&str; 27] = [
     "Alloy/",
     "Amazon-Route53-Health-Check-Service",
     "Azure Traffic Manager Endpoint Monitor",
@@ -25,19 +25,30 @@ const AGENTS: [&str; 19] = [
     "GoogleHC/",
     "GrafanaAgent/",
     "HealthCheck/",
+    "Knative-",
     "Load Balancer Agent",
+    "Mozilla/5.0 (compatible; Cloudflare-Healthchecks/",
+    "Mozilla/5.0 (compatible; Cloudflare-Traffic-Manager/",
     "Prometheus/",
+    "RailwayHealthCheck/",
+    "ReadyForRequest/",
+    "Render/",
+    "SLBHealthCheck",
     "Telegraf/",
+    "diego-healthcheck",
     "kube-probe/",
     "vm_promscrape",
     "vmagent",
 ];
 
-/// Returns whether a request comes from a known health checker or scraper, or asks a single machine for a conventional path.
+/// Returns whether a request comes from a known health checker or scraper, or asks for a conventional path.
 pub(crate) fn is_probe(head: &Parts) -> bool {
     let agent = head.headers.get(USER_AGENT).map_or(&[][..], |agent| agent.as_bytes());
+    let path = original(head).path();
     AGENTS.iter().any(|start| agent.starts_with(start.as_bytes()))
-        || is_conventional(original(head).path()) && names_one_machine(head)
+        // Some checkers send the public host name. Under that name, the other conventional paths are often pages.
+        || matches!(path, "/health" | "/healthz" | "/livez" | "/readyz")
+        || is_conventional(path) && names_one_machine(head)
 }
 
 fn is_conventional(path: &str) -> bool {

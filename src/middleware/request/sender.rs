@@ -4,9 +4,9 @@ use http::HeaderMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    classify::lines_with_reason,
     header_kind::is_identity,
     identity::{Identity, cookies::without_analytics},
+    platforms::is_workload,
 };
 use crate::semantics::headers::describes_request;
 
@@ -24,7 +24,8 @@ pub(crate) enum Sender {
 impl Sender {
     pub(crate) fn of(headers: &HeaderMap, identity: &Identity) -> Self {
         // A request with such a line can only hit if the line is part of its key.
-        let in_key: Vec<_> = lines_with_reason(headers, identity).map(|(name, ..)| name).collect();
+        let lines = headers.iter().filter(|(name, line)| identity.needs_key(name, line) || is_workload(name, line));
+        let in_key: Vec<_> = lines.map(|(name, _)| name).collect();
 
         let mut all = 0_u64;
         let mut is_custom = false;

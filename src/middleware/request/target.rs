@@ -95,7 +95,8 @@ fn is_internal(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse().map_or(host == "localhost", is_private)
 }
 
-pub(super) fn is_private(address: IpAddr) -> bool {
+/// This decides primary keys, so a further range would keep the invalidations of two releases from reaching each other.
+fn is_private(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => address.is_loopback() || address.is_private() || address.is_link_local(),
         IpAddr::V6(address) => address.is_loopback() || address.is_unique_local() || address.is_unicast_link_local(),
@@ -117,6 +118,11 @@ pub(crate) fn is_from_client(version: Version, uri: &Uri) -> bool {
 /// Returns the URI as the client sent it. Routers remove prefixes from the one in the head.
 pub(crate) fn original(head: &Parts) -> &Uri {
     sent_uri(&head.uri, &head.extensions)
+}
+
+/// Returns whether a line is merely a copy of the path and query that the client sent.
+pub(super) fn repeats_target(target: &Uri, line: &HeaderValue) -> bool {
+    target.path_and_query().is_some_and(|target| line == target.as_str())
 }
 
 /// Returns the host to which a request was sent.

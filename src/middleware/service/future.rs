@@ -29,6 +29,7 @@ use crate::{
         },
         context::Context,
         diagnostics::{CallResult, Observation},
+        extensions::note_body_type,
         inner::{AnyError, InnerBody, InnerRequest, PendingReply},
         outcome::{BypassReason, Outcome},
         request::target::original,
@@ -205,6 +206,7 @@ where
                 let result = ready!(response.poll(cx));
                 bypass.count(ExecutionResult::of_bypass(&result));
                 let (mut head, body) = result.inspect_err(|_| bypass.fail())?.into_parts();
+                note_body_type::<R>(&mut head.extensions);
                 let body = match bypass.finish(&mut head, &|| body.is_end_stream()) {
                     Some(tap) => ResponseBody::tapped(body, tap),
                     None => ResponseBody::untouched(body),

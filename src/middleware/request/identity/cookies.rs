@@ -1,4 +1,6 @@
-//! The cookies of a request.
+//! The cookies of a request. Those of CDNs and load balancers count as `ignored` for every layer.
+
+use crate::middleware::request::platforms::is_edge_cookie;
 
 /// The cookies of common analytics scripts. Some of them append `_` or `.` and an id.
 const ANALYTICS: [&str; 9] = ["_ga", "_gat", "_gid", "_gcl", "_fbp", "_fbc", "_pk", "_clck", "_clsk"];
@@ -8,9 +10,9 @@ fn is_analytics(name: &str) -> bool {
     suffixes.any(|suffix| suffix.is_empty() || suffix.starts_with(['_', '.']))
 }
 
-/// Returns the cookies of a line without those of analytics scripts, which can change with each page that a user views.
+/// Returns the cookies of a line without those of analytics scripts and platforms, which can change with each page that a user views.
 pub(crate) fn without_analytics(line: &[u8]) -> impl Iterator<Item = &[u8]> {
-    pairs(line).filter(|pair| !name_for_log(pair).is_some_and(is_analytics))
+    pairs(line).filter(|pair| !name_for_log(pair).is_some_and(is_analytics) && !has_ignored_name(&[], pair))
 }
 
 /// Returns whether a `Cookie` line contains `ignored` cookies and nothing else.
@@ -58,7 +60,7 @@ pub(crate) fn name_for_log(pair: &[u8]) -> Option<&str> {
 }
 
 fn has_ignored_name(ignored: &[Box<str>], pair: &[u8]) -> bool {
-    split(pair).is_some_and(|(name, _)| ignored.iter().any(|ignored| is_named(name, ignored)))
+    split(pair).is_some_and(|(name, _)| is_ignored_name(ignored, name))
 }
 
 fn split(pair: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -71,7 +73,11 @@ fn pairs(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 fn is_ignored(ignored: &[Box<str>], pair: &[u8]) -> bool {
-    name(pair).is_some_and(|name| ignored.iter().any(|ignored| is_named(name, ignored)))
+    name(pair).is_some_and(|name| is_ignored_name(ignored, name))
+}
+
+fn is_ignored_name(ignored: &[Box<str>], name: &[u8]) -> bool {
+    is_edge_cookie(name) || ignored.iter().any(|ignored| is_named(name, ignored))
 }
 
 /// Returns the name of a cookie, or `None` without a valid value.

@@ -113,14 +113,14 @@ fn partition_contains_the_headers_that_identify_a_user() {
 /// Fails if a request of an unknown user shares the responses of others, because its headers are ignored.
 #[test]
 fn ignored_header_counts_for_requests_without_a_partition() {
-    let headers: HeaderMap = [(AUTHORIZATION, "Bearer x".parse().unwrap())].into_iter().collect();
+    let (head, ()) = http::Request::get("/").header(AUTHORIZATION, "Bearer x").body(()).unwrap().into_parts();
     let ignoring = || Identity::new().ignore_header("author*");
-    let reason = |identity: &Identity, has_partition| header_reason(&headers, identity, has_partition, Content::Read);
+    let reason = |identity: &Identity, has_partition| header_reason(&head, identity, has_partition, Content::Read);
     assert_eq!(reason(&ignoring(), false), None);
     let partitioned = ignoring().partition_by(|_| None::<&str>);
     assert_eq!(reason(&partitioned, true), None);
     assert_eq!(reason(&partitioned, false), Some(BypassReason::Identity));
-    assert!(!partitioned.is_known_from(&[], &headers));
+    assert!(!partitioned.is_known_from(&[], &head.headers));
 }
 
 #[test]
