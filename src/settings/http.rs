@@ -22,7 +22,7 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
+    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `negative_ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
     /// | [`key`](RequestKey) | the lists `headers`, `ignore_headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host`, `sort_query` and `trust_vary` |
     /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
     /// | [`invalidation`](crate::Invalidation) | the booleans `everything` (`false` stands for `own_uri`) and `expiring`; the list [`rules`](crate::Rule), each written `[METHOD ]WRITE=TARGET,TARGET`, which a single string separates with `;` |
@@ -36,6 +36,7 @@ section! {
         max_executions: Option<Executions>,
         limit_bypassed: Option<LimitSwitch>,
         ttl: Option<Time>,
+        negative_ttl: Option<Time>,
         ttl_jitter: Option<ShareOfTtl>,
         stale_while_revalidate: Option<Time>,
         settle: Option<Time>,
@@ -115,6 +116,7 @@ impl<M> SingleflightLayer<M> {
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))
             .with(&settings.limit_bypassed, |layer, is_on| layer.limit_bypassed(is_on.0))
             .with(&settings.ttl, |layer, time| layer.ttl(time.0))
+            .with(&settings.negative_ttl, |layer, time| layer.negative_ttl(time.0))
             .with(&settings.ttl_jitter, |layer, share| layer.ttl_jitter(share.0))
             .with(&settings.stale_while_revalidate, |layer, time| layer.stale_while_revalidate(time.0))
             .with(&settings.settle, |layer, time| layer.settle(time.0))

@@ -233,7 +233,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
             CallerAnswer::Stale => self.worker.note_stale_answer(&mut answered, &self.results),
             CallerAnswer::Uncoordinated(reason) => {
                 // The store reports an outdated result that cannot be shared like a failure.
-                if reason == Uncoordinated::Poisoned && self.worker.has_failed() {
+                if reason == Uncoordinated::Poisoned && self.worker.has_unshareable_error() {
                     self.flight.monitor.released();
                 }
                 // These callers start their own work, and may be all the traffic there is.

@@ -51,7 +51,7 @@ pub(in crate::engine) struct Worker<T> {
     hedge: Option<Box<Hedge>>,
     executions: Vec<Execution<T>>,
     /// Work of this flight has failed.
-    has_failed: bool,
+    has_unshareable_error: bool,
     has_outrun: bool,
     /// A client has given up on the key just before the last lease.
     is_retry: bool,
@@ -96,7 +96,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             queue: None,
             hedge: None,
             executions: Vec::new(),
-            has_failed: false,
+            has_unshareable_error: false,
             has_outrun: false,
             is_retry: false,
             previous: None,
@@ -124,8 +124,8 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.executions.is_empty()
     }
 
-    pub(super) fn has_failed(&self) -> bool {
-        self.has_failed
+    pub(super) fn has_unshareable_error(&self) -> bool {
+        self.has_unshareable_error
     }
 
     pub(super) fn running_trace(&self) -> Option<&WorkTrace> {
@@ -413,7 +413,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let window = execution.window.clone();
         let (mut ended, outcome) = execution.end(result);
 
-        self.has_failed |= matches!(outcome, WorkOutcome::Failed { .. });
+        self.has_unshareable_error |= outcome == WorkOutcome::Failed { shareable: false };
         if uncoordinated.is_some() {
             flight.table.uncacheable.note(flight.key.digest(), outcome);
         }

@@ -186,7 +186,7 @@ impl Shadowed {
             (ResponseSemantics::Grpc(codes), Some(content)) => {
                 match codes.classify(own.head.status, &own.head.headers, content, trailers.as_ref()) {
                     ResponseClass::Shareable => freshness,
-                    ResponseClass::Negative => freshness.limited_to(config.cache.negative_ttl()),
+                    ResponseClass::Negative => freshness.limited_to(config.cache.grpc_error_ttl()),
                     _ => return self.refused("grpc_status"),
                 }
             }

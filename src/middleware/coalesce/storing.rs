@@ -52,7 +52,7 @@ impl Storing<'_> {
         match config.semantics.classify(&stored, &data, trailers.as_ref()) {
             ResponseClass::Shareable => {}
             ResponseClass::Negative => {
-                let ttl = config.cache.ttl_jitter.shorten(config.cache.negative_ttl());
+                let ttl = config.cache.ttl_jitter.shorten(config.cache.grpc_error_ttl());
                 let freshness = stored.freshness().clone().limited_to(ttl);
                 stored = stored.with_freshness(freshness);
             }

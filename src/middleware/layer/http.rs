@@ -107,9 +107,8 @@ pub(crate) fn named(backend: AnyBackend, name: &str, semantics: ResponseSemantic
 impl<M> SingleflightLayer<M> {
     /// Sets how long a response is cached. Default: 0, which shares it only with requests that are already waiting.
     ///
-    /// A response can shorten this with `Cache-Control` or `Expires`. By default, error responses are not cached, not even a 404.
-    /// For negative caching, return [`Share::For`] from [`share`](Self::share), or use [`http_caching`](Self::http_caching),
-    /// which caches a 404 that declares a lifetime. Server errors are cached only with [`HttpCaching::cache_errors`].
+    /// A response can shorten this with `Cache-Control` or `Expires`. Error responses are not cached: a 404 or 410 needs
+    /// [`negative_ttl`](Self::negative_ttl), and a server error [`HttpCaching::cache_errors`].
     ///
     /// A frequently requested response is [refreshed early](crate::docs::caching#early-refresh-of-hot-keys) (refresh-ahead), when
     /// one replica receives two requests while the remaining TTL is below `min(1.5 × handler time, ttl / 2)`. The second request
@@ -118,6 +117,21 @@ impl<M> SingleflightLayer<M> {
     /// [`Limits::max_detached`] limits these refreshes.
     pub fn ttl(self, ttl: Duration) -> Self {
         self.set(|config| config.cache.ttl = ttl)
+    }
+
+    /// Sets how long a 404 or 410 is cached (negative caching). Default: 0, which does not cache them.
+    ///
+    /// Writes invalidate such a response like any other, so the [rule](Invalidation::route) of a write that creates a page must list
+    /// that page's route. The layer's stale windows do not apply to it. Its `Cache-Control` and [`share`](Self::share) count as they do
+    /// beside [`ttl`](Self::ttl). Each URI that a client invents takes memory in Redis for this time, so keep it short.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let layer = SingleflightLayer::new(Memory::new(), "books").ttl(Duration::from_secs(60)).negative_ttl(Duration::from_secs(5));
+    /// ```
+    pub fn negative_ttl(self, ttl: Duration) -> Self {
+        self.set(|config| config.cache.negative_ttl = ttl)
     }
 
     /// Shortens each TTL by a random part of up to `share`, so that responses that were cached together, as in a warm-up, do not all expire

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use http::{
-    HeaderMap, HeaderName,
+    HeaderMap, HeaderName, StatusCode,
     header::{CONTENT_LENGTH, LAST_MODIFIED, TRANSFER_ENCODING},
     response::Parts,
 };
@@ -22,7 +22,7 @@ use crate::{
         },
         headers::parse_digits,
         shareable::{for_one_client, is_json_stream, must_not_share},
-        status::StatusClass,
+        status::{Denial, StatusClass},
         validators::has_validator,
     },
 };
@@ -54,6 +54,8 @@ type Decide = dyn Fn(&Parts) -> Share + Send + Sync;
 #[derive(Clone, Default)]
 pub(crate) struct CacheConfig {
     pub(crate) ttl: Duration,
+    /// The TTL of a 404 or 410.
+    pub(crate) negative_ttl: Duration,
     pub(crate) ttl_jitter: Jitter,
     pub(crate) stale_while_revalidate: Duration,
     pub(crate) stale_if_error: Duration,
@@ -65,7 +67,7 @@ pub(crate) struct CacheConfig {
 }
 
 /// The maximum TTL of a gRPC error such as `NOT_FOUND`, which may change at any moment.
-const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(5);
+const MAX_GRPC_ERROR_TTL: Duration = Duration::from_secs(5);
 
 impl CacheConfig {
     /// Returns whether the layer does more than coalesce.
@@ -73,9 +75,19 @@ impl CacheConfig {
         !self.ttl.is_zero() || !self.stale_while_revalidate.is_zero() || self.http.is_some()
     }
 
+    /// Returns the TTL of a response with this status, unless its headers or `share` choose another.
+    fn ttl_of(&self, status: StatusCode) -> Duration {
+        match StatusClass::of(status) {
+            _ if Denial::of(status) == Some(Denial::Gone) => self.negative_ttl,
+            // A client may have caused it with a header that is not part of the key.
+            StatusClass::Negative => Duration::ZERO,
+            _ => self.ttl,
+        }
+    }
+
     /// Returns the TTL of a gRPC error that the application shares.
-    pub(crate) fn negative_ttl(&self) -> Duration {
-        MAX_NEGATIVE_TTL.min(self.ttl / 10)
+    pub(crate) fn grpc_error_ttl(&self) -> Duration {
+        MAX_GRPC_ERROR_TTL.min(self.ttl / 10)
     }
 
     /// Returns how long an expired response is kept for revalidation at most.
@@ -117,6 +129,7 @@ impl fmt::Debug for CacheConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CacheConfig")
             .field("ttl", &self.ttl)
+            .field("negative_ttl", &self.negative_ttl)
             .field("ttl_jitter", &self.ttl_jitter)
             .field("stale_while_revalidate", &self.stale_while_revalidate)
             .field("stale_if_error", &self.stale_if_error)
@@ -228,11 +241,11 @@ fn declared_freshness(
     let mut freshness =
         Freshness::of(request, head, directives, limits, time).ok().filter(|freshness| freshness.for_waiters)?;
     if explicit_lifetime(head, directives, time.received_at).is_none() {
-        if config.ttl.is_zero() && !directives.public && !head.headers.contains_key(LAST_MODIFIED) {
+        let ttl = config.ttl_of(head.status);
+        if config.ttl.max(ttl).is_zero() && !directives.public && !head.headers.contains_key(LAST_MODIFIED) {
             return None;
         }
         let is_negative = StatusClass::of(head.status) == StatusClass::Negative;
-        let ttl = if is_negative { Duration::ZERO } else { config.ttl };
         let heuristic = heuristic_lifetime(head, directives, time.received_at)
             .unwrap_or_default()
             .min(http.heuristic_ttl.min(http.max_ttl));
@@ -288,9 +301,7 @@ fn configured_freshness(
         (_, Share::Never) | (StatusClass::ClientError | StatusClass::Other, Share::Default) => return None,
         (StatusClass::ClientError | StatusClass::ServerError, _) | (_, Share::WaitingOnly) => Duration::ZERO,
         (_, Share::For(ttl)) => ttl,
-        // A client may have caused it with a header that is not part of the key.
-        (StatusClass::Negative, Share::Default) => Duration::ZERO,
-        (_, Share::Default) => config.ttl.min(declared.unwrap_or(Duration::MAX)),
+        (_, Share::Default) => config.ttl_of(head.status).min(declared.unwrap_or(Duration::MAX)),
     };
     let never_stale = directives.never_stale();
     let is_default = class == StatusClass::Cacheable && share == Share::Default && declared != Some(Duration::ZERO);
