@@ -482,6 +482,18 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         self.table.refresh_pauses.contains(key.digest())
     }
 
+    /// Marks `key` as uncacheable in this process, for `ttl` or until its work returns a value here.
+    ///
+    /// The store marks a key only if callers have waited for it, because its mark serves to spare them that wait.
+    pub(crate) fn mark_uncacheable(&self, key: &Key, ttl: Duration) {
+        self.table.uncacheable.confirm(key.digest(), ttl);
+    }
+
+    /// Returns whether `key` is marked as uncacheable in this process.
+    pub(crate) fn is_uncacheable(&self, key: &Key) -> bool {
+        self.table.uncacheable.contains(key.digest())
+    }
+
     /// Returns whether the callers of `key` wait for a permit, for the store or for another replica.
     pub(crate) fn is_waiting(&self, key: &Key) -> bool {
         self.table.is_waiting(key)

@@ -1,4 +1,4 @@
-//! The keys whose results cannot be shared, as far as work without a lease has shown.
+//! The keys whose results cannot be shared, as far as this process knows.
 //!
 //! The store keeps this mark for work with a lease. Without a local mark, each request for a personal response would wait for two other
 //! executions during an outage, and the database would receive those requests in bursts.
@@ -33,7 +33,12 @@ impl UncacheableKeys {
         mark.is_some_and(|mark| mark.is_confirmed && mark.is_current())
     }
 
-    /// Notes how work without a lease has ended.
+    /// Marks a key without waiting for a second result.
+    pub(super) fn confirm(&self, key: Digest, ttl: Duration) {
+        self.0.lock().insert(key, Mark { since: Instant::now(), ttl, is_confirmed: true });
+    }
+
+    /// Notes how work without a lease has ended, or that any work has returned a value.
     pub(super) fn note(&self, key: Digest, outcome: WorkOutcome) {
         match outcome {
             WorkOutcome::Uncacheable { ttl, .. } => {

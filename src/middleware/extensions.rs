@@ -45,6 +45,8 @@ pub(crate) static ARE_NAMES_READABLE: LazyLock<bool> = LazyLock::new(|| {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownExtensions {
     declared: Vec<Box<str>>,
+    /// The layer removes the [address of the peer](is_peer_address) from the requests that it shares.
+    pub(crate) removes_peer: bool,
 }
 
 impl KnownExtensions {
@@ -65,12 +67,25 @@ impl KnownExtensions {
     }
 
     fn admits(&self, name: &str, extensions: &Extensions) -> bool {
-        self.contains(name) || name == FINAL_URI && extensions.get::<FromReqwest>().is_some()
+        self.contains(name)
+            || self.removes_peer && is_peer_address(name)
+            || name == FINAL_URI && extensions.get::<FromReqwest>().is_some()
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
         is_known(name) || self.declared.iter().any(|declared| **declared == *name)
     }
+}
+
+/// Returns whether this is the type in which axum passes the address of a TCP peer.
+#[cfg(feature = "axum")]
+fn is_peer_address(name: &str) -> bool {
+    name == type_name::<axum::extract::ConnectInfo<std::net::SocketAddr>>()
+}
+
+#[cfg(not(feature = "axum"))]
+fn is_peer_address(_: &str) -> bool {
+    false
 }
 
 /// Marks a response of reqwest. Each has a [`FINAL_URI`] that reqwest has already turned into its `url()`, so copies lose nothing.

@@ -23,9 +23,9 @@ use super::{
         effect::Effect,
         grpc_key::CallKeys,
         header_kind::is_identity,
-        identity::Partitioning,
         methods::{has_method_field, possible_methods},
         probe::is_probe,
+        public::Removed,
         sent_headers::SentHeaders,
         target::original,
     },
@@ -73,14 +73,17 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
     let cookies = config.identity.remove_ambiguous_cookies(head);
     let partition = config.identity.partition(head);
     let key = scan(head, is_body_empty, &config.identity, partition.is_some()).and_then(|scan| {
-        let key = complete_key(config, head, config.keys.of(head, &config.identity, scan)?, partition)?;
-        Ok((key, scan.has_conditions, scan.has_cache_control))
+        let (key, kept) = config.keys.of(head, &config.identity, scan)?;
+        Ok((complete_key(config, head, key, partition)?, kept, scan.has_conditions, scan.has_cache_control))
     });
     if key.is_err() {
         cookies.restore(head);
     }
     match key {
-        Ok((key, has_conditions, has_cache_control)) => {
+        Ok((key, kept, has_conditions, has_cache_control)) => {
+            if let Some(kept) = kept {
+                Removed::take_from(head, kept);
+            }
             let only_if_cached = has_cache_control && is_only_if_cached(&head.headers);
             let mut conditions = RequestConditions::take(head, has_conditions, only_if_cached);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
@@ -99,10 +102,9 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
 
 /// Adds the tags of the rules and the partition to a key, unless the extensions of its request may hide a user.
 ///
-/// This is the last check, so that the log names no extension of a request that would bypass anyway.
+/// This is the last check, so that the log does not warn of an extension in a request that would bypass anyway.
 fn complete_key(config: &Config, head: &Parts, key: Key, partition: Option<Vec<u8>>) -> Result<Key, BypassReason> {
-    let is_exempt = partition.is_some() || config.identity.partitioning() == Partitioning::Waived;
-    if !is_exempt && config.cache.extensions.has_unknown(&head.extensions) {
+    if config.identity.checks_extensions(partition.is_some()) && config.cache.extensions.has_unknown(&head.extensions) {
         return Err(BypassReason::Extension);
     }
     let key = config.tag_key(head, key);
@@ -222,7 +224,10 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
     };
     let method = std::mem::replace(&mut head.method, Method::GET);
     let target = scan.and_then(|scan| match content_reason(&head.headers) {
-        None => config.keys.of(head, &config.identity, scan).and_then(|key| complete_key(config, head, key, partition)),
+        None => {
+            let (key, kept) = config.keys.of(head, &config.identity, scan)?;
+            Ok((complete_key(config, head, key, partition)?, kept))
+        }
         Some(reason) => Err(reason),
     });
     head.method = method;
@@ -230,7 +235,11 @@ fn by_read_content(context: &Context, body_key: &BodyKey, head: &mut Parts, cont
         cookies.restore(head);
     }
     match target {
-        Ok(target) => {
+        Ok((target, kept)) => {
+            if let Some(mut kept) = kept {
+                body_key.keep_headers(&head.headers, &mut kept);
+                Removed::take_from(head, kept);
+            }
             let mut conditions = RequestConditions::only_if_cached(only_if_cached);
             conditions.has_credentials = config.identity.has_credentials(&head.headers);
             Route::Coalesce(target.variant(key.canonical()), conditions)

@@ -4,10 +4,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
-    header::{AGE, DATE, EXPIRES},
+    header::{AGE, CACHE_CONTROL, DATE, EXPIRES},
 };
 
-use super::{date, headers::parse_digits};
+use super::{
+    date,
+    headers::{list_elements, parse_digits},
+};
 
 /// nginx reads a number of seconds or a time from it.
 const ACCEL_EXPIRES: &str = "x-accel-expires";
@@ -40,6 +43,26 @@ pub(crate) fn limit_lifetime(headers: &mut HeaderMap, targeted: &[HeaderName], l
         headers.insert(AGE, (limit.seconds - 1).into());
         replace_date(headers, DATE, now);
     }
+}
+
+/// Keeps shared caches from storing a response. A browser's own cache keeps the lifetime that the response declares.
+pub(crate) fn make_private(headers: &mut HeaderMap, targeted: &[HeaderName]) {
+    // A CDN that finds one of these does not read `Cache-Control`.
+    let is_for_cdn = |name: &&HeaderName| {
+        !matches!(**name, CACHE_CONTROL | EXPIRES) && (declares_lifetime(name) || targeted.contains(name))
+    };
+    for name in headers.keys().filter(is_for_cdn).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+
+    let is_replaced = |directive: &&[u8]| {
+        let directive = directive.to_ascii_lowercase();
+        directive == b"public" || directive == b"private" || directive.starts_with(b"s-maxage")
+    };
+    let declared = headers.get_all(CACHE_CONTROL).iter().flat_map(|line| list_elements(line.as_bytes()));
+    let directives: Vec<_> = [&b"private"[..]].into_iter().chain(declared.filter(|it| !is_replaced(it))).collect();
+    let line = HeaderValue::from_bytes(&directives.join(&b", "[..])).expect("parts of a header are a valid header");
+    headers.insert(CACHE_CONTROL, line);
 }
 
 /// Moves an `Expires` that has passed during the `age` of a response into the next second.

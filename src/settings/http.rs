@@ -22,7 +22,7 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `negative_ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
+    /// | | `public`, `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `negative_ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
     /// | [`key`](RequestKey) | the lists `headers`, `ignore_headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host`, `sort_query` and `trust_vary` |
     /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
     /// | [`invalidation`](crate::Invalidation) | the booleans `everything` (`false` stands for `own_uri`) and `expiring`; the list [`rules`](crate::Rule), each written `[METHOD ]WRITE=TARGET,TARGET`, which a single string separates with `;` |
@@ -30,6 +30,7 @@ section! {
     /// | [`http_caching`](HttpCaching) | one for each method; `true` or `{}` turns it on with its defaults, and `false` turns it off. A bare `http_caching:` in YAML is `null`, which changes nothing |
     #[derive(Clone, Debug, Default)]
     pub struct LayerSettings {
+        public: Option<bool>,
         mode: Option<Mode>,
         shadow_sample: Option<Share>,
         verify: Option<ShareOfHits>,
@@ -109,8 +110,13 @@ impl Value for CachingSwitch {
 
 impl<M> SingleflightLayer<M> {
     /// Applies [settings from a file](crate::settings). Settings that the file omits are left unchanged.
+    ///
+    /// # Panics
+    ///
+    /// If they turn [`public`](Self::public) on for an [outgoing](Self::outgoing) layer.
     pub fn settings(self, settings: &LayerSettings) -> Self {
-        self.with(&settings.mode, |layer, mode| layer.mode(*mode))
+        self.with(&settings.public, |layer, is_on| layer.public(*is_on))
+            .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.verify, |layer, share| layer.verify(share.0))
             .with(&settings.max_executions, |layer, limit| layer.max_executions(limit))

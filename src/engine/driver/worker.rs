@@ -50,7 +50,7 @@ pub(in crate::engine) struct Worker<T> {
     /// Exists while the flight wants a hedge, or asks the store for it.
     hedge: Option<Box<Hedge>>,
     executions: Vec<Execution<T>>,
-    /// Work of this flight has failed.
+    /// Work of this flight has failed with an error that no other caller may receive. A 404 or a 5xx response is not one.
     has_unshareable_error: bool,
     has_outrun: bool,
     /// A client has given up on the key just before the last lease.
@@ -414,7 +414,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let (mut ended, outcome) = execution.end(result);
 
         self.has_unshareable_error |= outcome == WorkOutcome::Failed { shareable: false };
-        if uncoordinated.is_some() {
+        if uncoordinated.is_some() || outcome == WorkOutcome::Value {
             flight.table.uncacheable.note(flight.key.digest(), outcome);
         }
         let pauses = &flight.table.refresh_pauses;

@@ -13,6 +13,7 @@ pub(super) mod hit;
 mod leader;
 mod lookup;
 pub(super) mod miss;
+pub(super) mod public;
 mod queued;
 pub(super) mod ranges;
 pub(super) mod respond;

@@ -19,7 +19,9 @@ use crate::{
         context::Context,
         diagnostics::{CallResult, Observation},
         outcome::{BypassReason, Outcome},
-        request::{conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight},
+        request::{
+            conditions::RequestConditions, identity::cookies::name_for_log, nesting::OuterFlight, public::Removed,
+        },
         response::{
             body_check::Verdict,
             caching::{Cacheability, declared_length},
@@ -259,7 +261,8 @@ impl Observed for Shadowed {
         }
 
         // Request ids always differ, and would hide the header that matters.
-        for (name, line) in self.head.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
+        let sent = Removed::as_received(&self.head);
+        for (name, line) in sent.headers.iter().filter(|(name, _)| !describes_request(name.as_str())) {
             match *name {
                 COOKIE => cookies(line).for_each(|(name, value)| add_part(&mut fingerprint.request, &name, value)),
                 _ => add_part(&mut fingerprint.request, name.as_str(), line.as_bytes()),

@@ -21,7 +21,7 @@ use crate::{
             Config,
             tags::{UnknownTags, parent_tags},
         },
-        request::target::original,
+        request::{public::Removed, target::original},
         response::{
             access::Access,
             body_check::Verdict,
@@ -220,7 +220,7 @@ impl Sharing<'_> {
         {
             known.extend(parent_tags(self.key, original(request).path()));
         }
-        let mut tags = self.config.tags.of(self.key, self.head, head, &known)?;
+        let mut tags = self.config.tags.of(self.key, self.head.map(Removed::as_received).as_deref(), head, &known)?;
         // They are stored, so that replicas without the rules obey their purges. They do not count against the limit.
         tags.extend(of_rules.iter().copied().map(Tag));
         Ok(tags)

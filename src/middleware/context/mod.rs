@@ -127,6 +127,12 @@ impl Context {
     pub(crate) fn configure(self: &mut Arc<Self>, set: impl FnOnce(&mut Config)) {
         let context = Arc::make_mut(self);
         set(&mut context.config);
+        assert!(
+            !(context.config.identity.is_public && context.config.keys.is_outgoing),
+            "the layer {:?} has both `public(true)` and `outgoing()`, so its upstream would receive no credentials: remove `public`",
+            context.config.keys.layer
+        );
+        context.config.cache.extensions.removes_peer = context.config.identity.is_public;
         context.config.keys.trusts_vary = context.config.cache.http.is_some();
         context.config.keys.seen = Arc::default();
         context.config.update_family();

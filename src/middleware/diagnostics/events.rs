@@ -2,7 +2,7 @@
 
 use std::any::type_name;
 
-use http::{Extensions, response};
+use http::{Extensions, HeaderName, StatusCode, response};
 
 use crate::{
     backend::Tag,
@@ -58,6 +58,19 @@ pub(crate) enum CallResult<'a> {
     Stored { tags: &'a [Tag], used: &'a UsedTags },
     /// Shadow mode has found how the request with this response would be answered in the mode "on".
     Predicted(Outcome, &'a response::Parts),
+}
+
+/// What has gone wrong for a public read.
+#[derive(Clone, Copy)]
+pub(crate) enum NotPublic<'a> {
+    /// Its response with this status was replaced by that of the original request.
+    Discarded(StatusCode),
+    /// Its response varies on this header, which it has lost.
+    Varies(&'a HeaderName),
+    /// It has lost its address, and received a 500.
+    FailsWithoutAddress,
+    /// It has credentials, and a body that cannot be sent twice.
+    SingleUseBody,
 }
 
 /// Something that has kept the layer from its work, and that the request path notices anyway.

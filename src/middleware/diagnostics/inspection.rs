@@ -34,6 +34,7 @@ pub(super) const MAX_NAME: usize = 100;
 const MAX_METHOD: usize = 24;
 
 pub(super) const HEADER_GUIDE: &str = "docs/keys.md#headers-that-skip-the-cache";
+pub(super) const PUBLIC_GUIDE: &str = "docs/keys.md#public-pages";
 pub(super) const KEY_GUIDE: &str = "docs/keys.md#customizing-the-key";
 
 /// A layer at one depth. In a message, `{layer:?}` is its name in quotes.

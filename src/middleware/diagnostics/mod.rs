@@ -8,6 +8,7 @@ mod events;
 mod grpc;
 mod inspection;
 mod obstacles;
+mod public;
 mod rules;
 mod savings;
 mod settings;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use http::{request::Parts, response};
 
 pub(crate) use self::{
-    events::{CallResult, Obstacle, Purpose, Role, Setup},
+    events::{CallResult, NotPublic, Obstacle, Purpose, Role, Setup},
     state::DiagnosticsState,
 };
 use self::{
@@ -175,6 +176,14 @@ impl<'a> Diagnostics<'a> {
             && let Some(outcome) = seen.bypass.map(Outcome::Bypassed).or_else(|| head.extensions.get().copied())
         {
             self.state.named.savings.count(self.layer, sample, outcome, head);
+        }
+    }
+
+    /// The response to a public read shows that its route needs more than the layer has left it.
+    pub(crate) fn on_not_public(self, route: &dyn Fn() -> KeptRoute, sign: NotPublic<'_>) {
+        // Hits can vary too, and must not all wait for the lock of the log.
+        if !matches!(sign, NotPublic::Varies(_)) || self.state.varying_reads.is_due() {
+            public::name(self.layer, &route().name(), sign);
         }
     }
 

@@ -56,7 +56,9 @@ fn inspect_switches(layer: InspectedLayer<'_>) {
     if http.stores_no_cache && !config.cache.stores_no_cache() {
         warn("store_no_cache", "`revalidation_window` above zero");
     }
-    if http.caches_post && !config.invalidation.is_enabled {
+    if http.caches_post && config.identity.is_public {
+        warn("cache_post", "`public(false)`");
+    } else if http.caches_post && !config.invalidation.is_enabled {
         warn("cache_post", "`Invalidation::new()` instead of `Invalidation::none()`");
     }
 }

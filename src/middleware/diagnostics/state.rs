@@ -2,7 +2,13 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use super::{causes::Causes, grpc::MethodNames, inspection::Traffic, savings::Savings, unknown::Unknown};
+use super::{
+    causes::Causes,
+    grpc::MethodNames,
+    inspection::{Inspections, Traffic},
+    savings::Savings,
+    unknown::Unknown,
+};
 use crate::{backend::AnyBackend, bounded::Throttle};
 
 /// Shared by a layer and its clones.
@@ -10,6 +16,7 @@ pub(crate) struct DiagnosticsState {
     /// The requests of one layer must not use up the inspections of another that only has the same name.
     pub(super) causes: Causes,
     pub(super) unknown: Unknown,
+    pub(super) varying_reads: Inspections,
     pub(super) named: Arc<NamedState>,
 }
 
@@ -28,6 +35,11 @@ pub(super) struct NamedState {
 impl DiagnosticsState {
     pub(crate) fn of(backend: &AnyBackend, layer: &str) -> Arc<Self> {
         let named = backend.process_state().named(layer, Arc::default);
-        Arc::new(Self { causes: Causes::default(), unknown: Unknown::default(), named })
+        Arc::new(Self {
+            causes: Causes::default(),
+            unknown: Unknown::default(),
+            varying_reads: Inspections::default(),
+            named,
+        })
     }
 }

@@ -10,6 +10,7 @@ use http_body_util::{
 };
 use tower::BoxError;
 
+use super::incoming::empty_incoming;
 use crate::middleware::body::request_body::RequestBody;
 
 /// Returns an empty body, if `B` is one of the common types.
@@ -26,14 +27,21 @@ pub(crate) fn empty_body<B: 'static>() -> Option<B> {
     fill::<BoxBody<Bytes, Infallible>>(&mut body);
     fill::<UnsyncBoxBody<Bytes, BoxError>>(&mut body);
     fill::<UnsyncBoxBody<Bytes, Infallible>>(&mut body);
+    fill::<BoxBody<Bytes, hyper::Error>>(&mut body);
+    fill::<UnsyncBoxBody<Bytes, hyper::Error>>(&mut body);
+    fill_with(&mut body, empty_incoming);
     body
 }
 
-/// Fills an `Option` of `T`, or of the body that a layer with a body key makes of `T`.
 fn fill<T: Body<Data = Bytes> + Default + 'static>(body: &mut dyn Any) {
+    fill_with(body, || Some(T::default()));
+}
+
+/// Fills an `Option` of `T`, or of the body that a layer with a body key makes of `T`.
+fn fill_with<T: Body<Data = Bytes> + 'static>(body: &mut dyn Any, new: fn() -> Option<T>) {
     if let Some(body) = body.downcast_mut::<Option<T>>() {
-        *body = Some(T::default());
+        *body = new();
     } else if let Some(body) = body.downcast_mut::<Option<RequestBody<T>>>() {
-        *body = Some(RequestBody::untouched(T::default()));
+        *body = new().map(RequestBody::untouched);
     }
 }

@@ -4,6 +4,7 @@
 //! code behind that has no type parameters, so it is compiled once in this crate, and not again for each service of the application.
 
 mod empty;
+mod incoming;
 mod written;
 
 use std::{

@@ -105,6 +105,57 @@ pub(crate) fn named(backend: AnyBackend, name: &str, semantics: ResponseSemantic
 }
 
 impl<M> SingleflightLayer<M> {
+    /// Declares that the pages behind this layer are the same for everyone, and enforces it. Default: off.
+    ///
+    /// The handler of a read then receives only what is in the key, as behind a CDN's cache policy. All visitors share one
+    /// response, whatever their browser, cookies or credentials, and a handler cannot leak a header that it never sees.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let pages = SingleflightLayer::new(Memory::new(), "shop").ttl(Duration::from_secs(5)).public(true);
+    /// let by_language = pages.clone().key(|key| key.header("accept-language"));
+    /// let personal = pages.clone().public(false);
+    /// ```
+    ///
+    /// A read loses its cookies, credentials, forwarded addresses, axum's `ConnectInfo<SocketAddr>`, and all headers but these:
+    ///
+    /// | a read keeps | in the key |
+    /// |---|---|
+    /// | `Host`, `Accept-Encoding`, `Cache-Control`, `Pragma`, conditions and `Range` | as without `public` |
+    /// | the forwarded host, port, scheme and prefix, such as `X-Forwarded-Proto`, or `host` and `proto` in `Forwarded` | yes |
+    /// | the headers of [page fragments](RequestKey), `Last-Event-ID`, and the types of fragments and event streams in `Accept` | yes |
+    /// | the content headers under a [`BodyKey`], and `Accept` for GraphQL | yes |
+    /// | the headers that you add with [`RequestKey::header`] | yes |
+    /// | `Origin` | only if the response has `Vary: Origin`, or allows one origin |
+    /// | request and trace ids, but not `Baggage` | no |
+    ///
+    /// The closures for [keys](Self::key), [tags](Self::tags) and [partitions](Identity::partition_by) see the original request. So
+    /// does outer middleware, so a tenant that it puts into a task-local value needs a [key part](RequestKey::part). Middleware that
+    /// limits or admits clients by their address belongs outside the layer.
+    ///
+    /// Writes, requests that [bypass](crate::middleware#requests), and routes with a known inner layer stay untouched. A request with
+    /// an [unknown extension](Self::ignore_extensions), such as a user, still bypasses. The modes off and shadow remove nothing, and
+    /// shadow mode reports the pages that differ between visitors.
+    ///
+    /// **A page that merely looks different to signed-in users shows them the guest's version**, so give its route a clone with
+    /// `public(false)`. The layer notices only these cases, and the log names each route once:
+    ///
+    /// - **A login.** If a read has lost credentials, and its response has the status 302, 303, 307, 400, 401 or 403, `Set-Cookie` or
+    ///   `Cache-Control: private`, the layer discards that response and sends the original request, which shares nothing. For
+    ///   [`Limits::uncacheable_ttl`], the replica spares such requests for the URI the first attempt. This needs a request body that
+    ///   the layer can make again, such as axum's or hyper's. With any other, a read with credentials can hit, but never leads.
+    /// - **`Vary` names a header that the read has lost.** The response becomes `private` for that client, because a CDN would store
+    ///   it under a value that the handler never saw.
+    /// - **A 500 after the address was removed**, which is how axum reports a missing `ConnectInfo`.
+    ///
+    /// # Panics
+    ///
+    /// Together with [`outgoing`](Self::outgoing).
+    pub fn public(self, is_public: bool) -> Self {
+        self.set(|config| config.identity.is_public = is_public)
+    }
+
     /// Sets how long a response is cached. Default: 0, which shares it only with requests that are already waiting.
     ///
     /// A response can shorten this with `Cache-Control` or `Expires`. Error responses are not cached: a 404 or 410 needs
@@ -305,6 +356,10 @@ impl<M> SingleflightLayer<M> {
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
     /// let layer = SingleflightLayer::new(Memory::new(), "rates-api").outgoing();
     /// ```
+    ///
+    /// # Panics
+    ///
+    /// Together with [`public`](Self::public).
     pub fn outgoing(self) -> Self {
         self.set(|config| config.keys.is_outgoing = true)
     }
@@ -328,7 +383,10 @@ impl<M> SingleflightLayer<M> {
     ///
     /// A declaration applies to requests and responses, and stays when you call [`identity`](Self::identity).
     ///
-    /// - Declare axum's `ConnectInfo` only if nothing inside the layer reads the address.
+    /// - Declare axum's `ConnectInfo` only if nothing inside the layer reads the address. [`public`](Self::public) removes it instead.
+    /// - tonic's `UdsConnectInfo` has the credentials of the calling process. Declare it only if no handler reads them.
+    /// - tower-http's `RequestUri` on a response says where its redirects have ended. Declare it if nothing outside the layer reads
+    ///   it. A response that still has reqwest's body needs no declaration.
     /// - The layer cannot tell whether tonic's `TlsConnectInfo` has a client certificate. Declare it if you ask for none, and
     ///   otherwise partition by the certificate.
     /// - If a response has an extension for outer middleware, move that middleware inside. Declare the type only if no response
@@ -532,8 +590,8 @@ impl<M> SingleflightLayer<M> {
     /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON body of up to 64 KiB, and
     ///   so are its `ETag` and checksum headers.
     /// - **Wrong diagnoses.** A deploy without a purge, or a clock that shows only minutes, is reported as outdated
-    ///   data. Data that changes every second is taken for a clock. If the request body cannot be copied, as with
-    ///   hyper's `Incoming`, recognizing a clock needs a hit every few seconds.
+    ///   data. Data that changes every second is taken for a clock. If the request body has a wrapper that the layer
+    ///   cannot make, recognizing a clock needs a hit every few seconds.
     /// - **Warnings** appear at most once a minute per route, plus once for refusals, and contain no body or header values.
     ///
     /// ```

@@ -121,6 +121,8 @@ fn line_reason(
         // Azure App Service adds `X-Original-URL` to every request.
         HeaderKind::Override if repeats_target(target, line) => false,
         HeaderKind::Override => return Some(BypassReason::Override),
+        // The handler will not see it.
+        _ if identity.is_public => false,
         HeaderKind::Identity => !has_partition && identity.is_identified_by(name, line),
         HeaderKind::Other => !has_partition && identity.is_ignored_for_partition(name),
         HeaderKind::Forwarding => false,
@@ -234,6 +236,11 @@ impl<'h> Scan<'h> {
             .into_iter()
             .zip(self.fragment_types)
             .filter_map(|(name, is_accepted)| is_accepted.then_some(name))
+    }
+
+    /// Returns the accepted types that make the request one for an event stream or a fragment.
+    pub(super) fn special_types(&self) -> impl Iterator<Item = &'static str> {
+        self.accepts_events.then_some(EVENT_STREAM).into_iter().chain(self.fragment_types())
     }
 
     /// Returns the reason why the request bypasses, unless the settings of the layer give it a key.

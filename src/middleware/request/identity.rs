@@ -21,6 +21,8 @@ use crate::{key::Key, semantics::headers::header_name};
 /// because its response may be personalized. So does a request with a header that may override the method or the URI, such as
 /// `X-HTTP-Method-Override`, or an `X-Original-URL` that differs from the request's own target.
 ///
+/// For pages that are the same for everyone, use [`public`](crate::SingleflightLayer::public) instead, which removes those credentials.
+///
 /// A header identifies a user if its name contains one of these words, with or without hyphens: `account`, `appcheck`,
 /// `appid`, `assertion`, `auth`, `bearer`, `behalf`, `cert`, `claim`, `clientcn`, `clientdn`, `clientid`, `clientverify`,
 /// `company`, `consumer`, `cookie`, `credential`, `customer`, `deviceid`, `dpop`, `email`, `group`, `identity`, `jwt`, `key`,
@@ -60,7 +62,7 @@ use crate::{key::Key, semantics::headers::header_name};
 ///     .partition_by(|request| request.extensions.get::<Tenant>().map(|tenant| tenant.0.clone()));
 ///
 /// // The handler does not read the cookies for statistics.
-/// let public = Identity::new().ignore_cookies(["_ga", "_ga_*"]);
+/// let guests = Identity::new().ignore_cookies(["_ga", "_ga_*"]);
 /// ```
 #[derive(Clone, Default)]
 #[must_use]
@@ -71,6 +73,8 @@ pub struct Identity {
     pub(crate) rfc9111_authorization: bool,
     partition: Option<Arc<Partition>>,
     partitioning: Partitioning,
+    /// The layer has `public(true)`: it removes credentials from a read, so they neither make it bypass nor split its key.
+    pub(crate) is_public: bool,
 }
 
 /// Whether an [`Identity`] has a partition, and if not, why.
@@ -203,9 +207,15 @@ impl Identity {
         self.partitioning
     }
 
-    /// Notes the caller if this identity drops the partition of the identity that it replaces.
+    /// Returns whether a request bypasses if it has an unknown extension.
+    pub(crate) fn checks_extensions(&self, has_partition: bool) -> bool {
+        !has_partition && self.partitioning != Partitioning::Waived
+    }
+
+    /// Notes the caller if this identity drops the partition of the identity that it replaces. `public` is a setting of the layer, and stays.
     #[track_caller]
     pub(crate) fn replacing(mut self, original: &Self) -> Self {
+        self.is_public = original.is_public;
         if let (Partitioning::Unset, Partitioning::Set | Partitioning::Dropped(_)) =
             (self.partitioning, original.partitioning)
         {
@@ -218,7 +228,9 @@ impl Identity {
     pub(crate) fn remove_ambiguous_cookies(&self, head: &mut Parts) -> SentCookies {
         let headers = &mut head.headers;
         let ignored = &self.ignored_cookies;
-        if !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes())) {
+        if self.is_public
+            || !headers.get_all(COOKIE).iter().any(|line| cookies::has_ambiguous(ignored, line.as_bytes()))
+        {
             return SentCookies { are_changed: false };
         }
 
@@ -278,16 +290,29 @@ impl Identity {
     }
 
     fn identifying_lines<'h>(&self, headers: &'h HeaderMap) -> impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)> {
-        headers.iter().filter(|(name, line)| self.is_identified_by(name, line))
+        headers.iter().filter(|(name, line)| !self.is_public && self.is_identified_by(name, line))
+    }
+
+    /// Returns whether the application has named a header as one that identifies a user.
+    pub(super) fn adds(&self, name: &HeaderName) -> bool {
+        self.setting(name) == Some(true)
+    }
+
+    /// Returns whether a login might accept a request because of this line. That includes the credentials that are ignored for the key.
+    pub(super) fn may_authenticate(&self, name: &HeaderName, line: &HeaderValue) -> bool {
+        match *name {
+            COOKIE => !cookies::are_all_ignored(&self.ignored_cookies, line.as_bytes()),
+            _ => HeaderKind::of(name) == HeaderKind::Identity || self.adds(name),
+        }
     }
 
     /// Returns whether this line of a request identifies a user.
     pub(super) fn is_identified_by(&self, name: &HeaderName, line: &HeaderValue) -> bool {
         self.kind_of(name) == HeaderKind::Identity
             && match *name {
-                AUTHORIZATION => !self.rfc9111_authorization || self.setting(name) == Some(true),
+                AUTHORIZATION => !self.rfc9111_authorization || self.adds(name),
                 COOKIE => !cookies::are_all_ignored(&self.ignored_cookies, line.as_bytes()),
-                _ => !is_workload(name, line) || self.setting(name) == Some(true),
+                _ => !is_workload(name, line) || self.adds(name),
             }
     }
 
@@ -340,6 +365,7 @@ impl fmt::Debug for Identity {
             .field("headers", &self.headers)
             .field("ignored_cookies", &self.ignored_cookies)
             .field("rfc9111_authorization", &self.rfc9111_authorization)
+            .field("is_public", &self.is_public)
             .finish_non_exhaustive()
     }
 }

@@ -2,7 +2,11 @@
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
-use http::{HeaderName, HeaderValue, Uri, header::FORWARDED, request::Parts};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Uri,
+    header::{FORWARDED, ORIGIN},
+    request::Parts,
+};
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -13,6 +17,7 @@ use super::{
     keyed_headers::{Keyed, forwarded_addresses},
     pattern::{captures, is_valid},
     platforms::is_workload,
+    public::{Removed, kept_headers},
     query::SelectedQuery,
     route_id::route_id,
     target::{host, mount, original, overrides_host, plain_host, sent_authorities, strips, upstream},
@@ -63,10 +68,12 @@ const DOMAIN_LAYER_AND_HOST: usize = 3;
 /// | those that the layer handles: conditions, `Range`, `Cache-Control`, `Pragma`, `Accept-Encoding` | no |
 /// | credentials, and whatever the [`Identity`] ignores | no: the `Identity` decides |
 ///
-/// If a handler reads one of these, send `Vary` or add it with [`header`](Self::header). The log names a header once four of its
-/// values have missed on one page. A header with a new value in every request would fill Redis, so once a replica has seen 100
+/// A [public](crate::SingleflightLayer::public) layer removes most headers from the request, and so from the key.
+///
+/// If a handler reads one of these, send `Vary` or add it with [`header`](Self::header). The log names the headers that split a
+/// page once it has missed with four combinations of them. A header with a new value in every request would fill Redis, so once a replica has seen 100
 /// values of a header without a repeat, requests with a new value bypass the layer with a permit of `max_executions`, and the log
-/// names the header. That does not apply to a header that you add, or with [`trust_vary`](Self::trust_vary).
+/// names the header. This ends when its values repeat, or after a minute without a new one. It does not apply to a header that you add, or with [`trust_vary`](Self::trust_vary).
 ///
 /// **Proxies.** Even with [`trust_vary`](Self::trust_vary), the key has the headers that forward or rewrite the scheme, host or path:
 ///
@@ -113,6 +120,8 @@ pub struct RequestKey<'a> {
     variant: Option<KeyBuilder>,
     /// Stands for all other headers, unless the key trusts `Vary`.
     header_set: Option<SetHash>,
+    /// Under `public`, the only headers that the handler receives.
+    kept: Option<HeaderMap>,
     has_part: bool,
     bypasses: bool,
     is_outgoing: bool,
@@ -164,6 +173,7 @@ impl<'a> RequestKey<'a> {
             headers: Vec::new(),
             variant: None,
             header_set: None,
+            kept: None,
             has_part: false,
             bypasses: false,
             is_outgoing: false,
@@ -323,12 +333,26 @@ impl<'a> RequestKey<'a> {
         })
     }
 
+    /// Chooses the headers that the handler receives, if the layer is public.
+    fn keep_headers(&mut self, identity: &Identity) {
+        if identity.is_public {
+            self.kept = Some(kept_headers(self.head, &self.scan, identity, (&self.headers, &self.ignored)));
+        }
+    }
+
+    /// Returns whether `Vary` alone decides about the headers that are neither a proxy's nor added. A public read has few to decide about.
+    fn trusts_vary(&self) -> bool {
+        self.switches.trust_vary && self.kept.is_none()
+    }
+
     /// Returns the headers that are in the key by default.
     fn default_headers(&self, identity: &Identity) -> HeaderSet {
         let mut set = HeaderSet::new();
-        let trusts_vary = self.switches.trust_vary;
-        for (name, line) in &self.head.headers {
-            let listed = Keyed::of_listed(name);
+        let trusts_vary = self.trusts_vary();
+        for (name, line) in self.kept.as_ref().unwrap_or(&self.head.headers) {
+            // Only CORS reads the origin of a public read, and its response then varies on it.
+            let listed =
+                if self.kept.is_some() && name == ORIGIN { Some(Keyed::Nothing) } else { Keyed::of_listed(name) };
             if listed == Some(Keyed::Nothing) || self.ignored.contains(&name) || self.headers.contains(name) {
                 continue;
             }
@@ -374,10 +398,11 @@ impl<'a> RequestKey<'a> {
 
     /// Adds the headers that are in the key by default, unless it trusts `Vary` or bypasses.
     fn add_default_headers(&mut self, identity: &Identity, seen: &HeaderSets) -> Result<(), BypassReason> {
-        if self.scan.has_workload {
+        if self.scan.has_workload && !identity.is_public {
             self.add_workload(identity);
         }
-        if !self.switches.trust_vary && !self.bypasses {
+        self.keep_headers(identity);
+        if !self.trusts_vary() && !self.bypasses {
             let hash = seen.hash(&self.default_headers(identity));
             self.header_set = Some(hash.map_err(|UniqueValue| BypassReason::UniqueHeader)?);
         }
@@ -570,8 +595,13 @@ impl Keys {
         Some(key)
     }
 
-    /// Returns the key of a request, or the reason why it bypasses.
-    pub(crate) fn of<'a>(&self, head: &'a Parts, identity: &Identity, scan: Scan<'a>) -> Result<Key, BypassReason> {
+    /// Returns the key of a request, or the reason why it bypasses. For a public read, it also returns the headers that the key stands for.
+    pub(crate) fn of<'a>(
+        &self,
+        head: &'a Parts,
+        identity: &Identity,
+        scan: Scan<'a>,
+    ) -> Result<(Key, Option<HeaderMap>), BypassReason> {
         if scan.accepts_events && !self.shares_streams {
             return Err(BypassReason::EventStream);
         }
@@ -584,7 +614,12 @@ impl Keys {
             return Err(BypassReason::Identity);
         }
         key.add_default_headers(identity, &self.seen)?;
+        let kept = key.kept.take();
         let mut key = key.finish(&self.layer).ok_or(BypassReason::NoKey)?;
+        // Otherwise it could meet the flight of a request with just these headers, through a clone or a build that is not public.
+        if kept.is_some() {
+            key = key.variant("public");
+        }
 
         // Handlers choose a stream, a fragment or a document by `Accept`, and resume a stream after `Last-Event-ID`, without a `Vary`.
         if scan.accepts_events {
@@ -598,7 +633,7 @@ impl Keys {
                 key = key.variant("after event").variant(bounded(id.as_bytes()));
             }
         }
-        Ok(key)
+        Ok((key, kept))
     }
 
     /// Returns the key that invalidates a URI, or `None` if its host is ambiguous. A request that bypasses has one, too.
@@ -613,7 +648,9 @@ impl Keys {
 
     /// Returns what the key of a request consists of.
     pub(crate) fn inputs(&self, head: &Parts, identity: &Identity) -> Option<KeyInputs> {
-        let key = self.start(head, Scan::of(&head.headers).with_partition(identity.partition(head).is_some()))?;
+        let head = &*Removed::as_received(head);
+        let mut key = self.start(head, Scan::of(&head.headers).with_partition(identity.partition(head).is_some()))?;
+        key.keep_headers(identity);
         let headers = key.default_headers(identity);
         Some(KeyInputs {
             uri: key.primary(&self.layer),

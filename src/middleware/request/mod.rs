@@ -24,6 +24,7 @@ pub(super) mod places;
 mod platforms;
 pub(super) mod position;
 pub(super) mod probe;
+pub(super) mod public;
 pub(super) mod query;
 mod route_id;
 pub(super) mod route_name;

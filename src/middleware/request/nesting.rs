@@ -21,6 +21,7 @@ use super::{
     gateway::{count_fences, truncate_fences},
     identity::Partitioning,
     position::{Destination, Position},
+    public::Removed,
     sent_headers::SentHeaders,
 };
 use crate::{
@@ -216,6 +217,7 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
     let Some(outer) = head.extensions.get::<OuterLayers>() else { return Arrival::Handle { depth: 0 } };
     // A proxy may forward the extensions of its request, and the call to its upstream is still a part of its handler.
     if layer.is_outgoing && !outer.nearest.is_outgoing {
+        head.extensions.remove::<Removed>();
         head.extensions.remove::<OuterLayers>();
         head.extensions.remove::<Claim>();
         head.extensions.remove::<Effect>();
@@ -260,6 +262,8 @@ pub(crate) fn arrive(head: &mut Parts, layer: &Arc<Position>, applies: &dyn Fn(&
         Effect::note_read(&mut head.extensions);
     }
     SentHeaders::restore(head);
+    // Middleware in between has judged the request without what a public layer has removed, so this layer must not bring that back.
+    head.extensions.remove::<Removed>();
 
     let delegation = head.extensions.get_mut::<OuterLayers>().and_then(|outer| outer.delegation.take());
     let Some(delegation) = delegation else { return Arrival::Handle { depth } };

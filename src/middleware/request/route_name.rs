@@ -34,6 +34,7 @@ fn is_method(head: &Parts, semantics: ResponseSemantics) -> bool {
 }
 
 /// The route of a request whose head is gone by the time that a warning needs its [name](route_name). Making one allocates nothing.
+#[derive(Clone)]
 pub(crate) enum KeptRoute {
     #[cfg(feature = "axum")]
     Declared(axum::extract::MatchedPath),

@@ -16,6 +16,7 @@ use crate::{
             bypass::{call_alone, call_with_permit},
             hit::{expects_remote_hit, hit_key, local_hit, remote_hit},
             miss::{Miss, answer_miss, warm_up::warm},
+            public::{answer_public, check_hit},
             ranges::{answer_with_parts, may_use_parts},
             respond::not_cached,
             verify::{
@@ -54,7 +55,9 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
             let request = InnerRequest::new(inner.clone(), head, body);
             return ResponseFuture::erased(answer(Arc::clone(context), route, request, Some(chosen), seen));
         }
-        if let Some(mut response) = local_hit(context, &key, conditions, &head) {
+        if let Some(hit) = local_hit(context, &key, conditions, &head)
+            && let Some(mut response) = check_hit(context, &head, hit)
+        {
             if seen.is_sampled() {
                 response = observed(context, &seen, response, true);
             }
@@ -78,7 +81,8 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
             ResponseFuture::erased(Box::pin(async move {
                 let mut monitored = context.monitor.request(|| original(&head).path());
                 let started = monitored.started();
-                let read = match remote_hit(&context, &base, &key, &conditions, &head.headers).await {
+                let hit = remote_hit(&context, &base, &key, &conditions, &head.headers).await;
+                let read = match hit.and_then(|hit| check_hit(&context, &head, hit).ok_or(Read::Skipped)) {
                     Ok(response) => return finish_request(&context, monitored, seen, Ok(response)),
                     Err(read) => Box::new((tag_route(&context.config.keys.layer, &head, key), read)),
                 };
@@ -114,7 +118,8 @@ where
     {
         chosen = choose(context, &key, &head);
         if chosen.is_none()
-            && let Some(response) = local_hit(context, &key, conditions, &head)
+            && let Some(hit) = local_hit(context, &key, conditions, &head)
+            && let Some(response) = check_hit(context, &head, hit)
         {
             return Ok(response);
         }
@@ -153,6 +158,9 @@ fn answer_late<'a>(
 /// Continues a request whose read of this variant has missed after all.
 fn after_read(mut miss: Miss<'_>, read: Box<(Key, Read<StoredResponse>)>) -> PendingReply<'_> {
     miss.first_read = Some(read);
+    if miss.context.config.identity.is_public {
+        return Box::pin(async move { answer_public(&mut miss, |miss| Box::pin(answer_miss(miss))).await });
+    }
     Box::pin(async move { answer_miss(&mut miss).await })
 }
 
@@ -174,14 +182,10 @@ async fn follow_route(
         Route::Coalesce(key, conditions) => {
             let key = prepare_miss(context, &request.head, key);
             let mut miss = Miss::new(context, key, conditions, request, started, monitored);
-            if let Some(chosen) = chosen {
-                Box::pin(answer_and_verify(&mut miss, chosen)).await
-            } else if let Some(mark) = WarmUpRequest::of(&miss.head().extensions) {
-                Box::pin(warm(&mut miss, mark)).await
-            } else if may_use_parts(&miss) {
-                Box::pin(answer_with_parts(&mut miss)).await
+            if context.config.identity.is_public {
+                Box::pin(answer_public(&mut miss, |miss| Box::pin(coalesce(miss, chosen)))).await
             } else {
-                answer_miss(&mut miss).await
+                coalesce(&mut miss, chosen).await
             }
         }
         Route::Write(is_rejection) => {
@@ -197,6 +201,18 @@ async fn follow_route(
             Box::pin(call_with_permit(context, request, reason, started, monitored)).await
         }
         Route::NotCached => Ok(not_cached()),
+    }
+}
+
+async fn coalesce(miss: &mut Miss<'_>, chosen: Option<Chosen>) -> ReplyResult {
+    if let Some(chosen) = chosen {
+        Box::pin(answer_and_verify(miss, chosen)).await
+    } else if let Some(mark) = WarmUpRequest::of(&miss.head().extensions) {
+        Box::pin(warm(miss, mark)).await
+    } else if may_use_parts(miss) {
+        Box::pin(answer_with_parts(miss)).await
+    } else {
+        answer_miss(miss).await
     }
 }
 

@@ -163,7 +163,10 @@ impl Target {
 
     /// Returns whether the response can be stored for later `GET` requests.
     pub(super) fn may_be_stored(&self) -> bool {
-        self.head.method == Method::POST && self.context.config.cache.http.as_ref().is_some_and(|http| http.caches_post)
+        let config = &self.context.config;
+        // A write keeps its cookies and credentials, so its response may be personal.
+        let caches_post = !config.identity.is_public && config.cache.http.as_ref().is_some_and(|http| http.caches_post);
+        self.head.method == Method::POST && caches_post
     }
 
     /// Returns the key and the head of the `GET` that this response to a `POST` answers as well.

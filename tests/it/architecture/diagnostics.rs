@@ -5,7 +5,8 @@ use super::source::{self, Source};
 const FOLDER: &str = "middleware::diagnostics";
 
 /// The observer, its value for one request, and the arguments of its events.
-const INTERFACE: [&str; 7] = ["Diagnostics", "Observation", "CallResult", "Obstacle", "Purpose", "Role", "Setup"];
+const INTERFACE: [&str; 8] =
+    ["Diagnostics", "Observation", "CallResult", "NotPublic", "Obstacle", "Purpose", "Role", "Setup"];
 
 /// Returns each path with its file, for the files of the middleware that are inside the folder or for those outside it.
 fn paths(is_inside: bool) -> Vec<(String, String)> {

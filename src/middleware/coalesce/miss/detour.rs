@@ -24,6 +24,7 @@ use crate::{
         },
         inner::ReplyResult,
         outcome::{BypassReason, Outcome, insert_outcome},
+        request::public::Removed,
         response::{cache_status::Forwarded, stored::StoredResponse},
     },
     monitor::RequestOutcome,
@@ -82,6 +83,12 @@ async fn hand_over(miss: &mut Miss<'_>, handover: Handover) -> Step {
     // A scout keeps its turn until it has its response.
     let _pass = match handover {
         Handover::Awaited(response) => return miss.reply(*response),
+        // The middleware in between has seen a public read without its credentials, so the original starts again.
+        Handover::Sent(sent) if miss.spare.is_some() => {
+            drop(sent);
+            miss.request = miss.spare.take();
+            None
+        }
         Handover::Sent(sent) => {
             miss.monitored.delegate();
             return Step::Break(sent.response().await);
@@ -94,6 +101,7 @@ async fn hand_over(miss: &mut Miss<'_>, handover: Handover) -> Step {
     };
 
     miss.monitored.delegate();
+    miss.restore_original();
     let request = miss.take_as_sent();
     Step::Break(pass_on(miss.context, &miss.key, request).await)
 }
@@ -146,6 +154,14 @@ pub(crate) async fn bypass(miss: &mut Miss<'_>, reason: BypassReason) -> ReplyRe
         && let Some(refusal) = refuse_overload(miss, reason)
     {
         return Ok(refusal);
+    }
+
+    // A login may be the reason. After any other one, a public read stays public, so that its page is the same under overload.
+    let identity = &context.config.identity;
+    if reason == BypassReason::Uncacheable
+        && Removed::of(miss.head()).is_some_and(|lost| lost.has_credentials(identity))
+    {
+        miss.restore_original();
     }
 
     let mut call = context.config.call(miss.started);

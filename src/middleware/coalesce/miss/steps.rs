@@ -24,7 +24,7 @@ use crate::{
         context::Context,
         inner::{InnerRequest, ReplyResult},
         outcome::{BypassReason, Outcome},
-        request::{conditions::RequestConditions, gateway::ancestor_flights},
+        request::{conditions::RequestConditions, gateway::ancestor_flights, public::Removed},
         response::stored::StoredResponse,
     },
     monitor::MonitoredRequest,
@@ -43,6 +43,10 @@ pub(crate) struct Miss<'a> {
     pub(crate) conditions: RequestConditions,
     /// `None` while it is submitted to a flight, and after it was sent.
     pub(crate) request: Option<Box<InnerRequest>>,
+    /// A copy of a public read, in case the original has to be sent after it.
+    pub(crate) spare: Option<Box<InnerRequest>>,
+    /// It was a public read, and has been [restored](Self::restore_original).
+    pub(crate) is_original: bool,
     /// Set if its range is part of its key.
     pub(crate) part: Option<Arc<PartRequest>>,
     /// Set if the request has expected a hit, and has already tried to read it.
@@ -136,6 +140,8 @@ impl<'a> Miss<'a> {
             key,
             conditions,
             request: Some(request),
+            spare: None,
+            is_original: false,
             part: None,
             first_read: None,
             search,
@@ -362,6 +368,11 @@ impl<'a> Miss<'a> {
 
     pub(super) fn take_request(&mut self) -> Box<InnerRequest> {
         self.request.take().expect(HAS_REQUEST)
+    }
+
+    /// Gives a public read back what it has lost. Its response must then reach no other client.
+    pub(super) fn restore_original(&mut self) {
+        self.is_original |= Removed::restore(self.head_mut());
     }
 
     /// Takes the request with the conditions of its client, which a leader would not send.

@@ -32,7 +32,7 @@ const BORROW_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request that can be sent again.
 pub(super) enum Repeatable {
     Whole(Box<InnerRequest>),
-    /// Its body cannot be copied, like hyper's `Incoming`. A later hit of the key has an equal body, and no use for it.
+    /// Its body has a type that the layer cannot make. A later hit of the key has an equal body, and no use for it.
     Head(Box<Parts>),
 }
 

@@ -11,8 +11,8 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use http::{
-    HeaderName, Method,
-    header::{CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH, CONTENT_TYPE, EXPECT},
+    HeaderMap, HeaderName, Method,
+    header::{CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING},
     request::Parts,
     response,
 };
@@ -228,6 +228,19 @@ impl BodyKey {
             Kind::Closure(_) => false,
             #[cfg(feature = "graphql")]
             Kind::GraphQl { .. } => false,
+        }
+    }
+
+    /// Adds the headers that a public read needs for its content to those that it has `kept`. They frame the body, or are part of its key.
+    pub(crate) fn keep_headers(&self, sent: &HeaderMap, kept: &mut HeaderMap) {
+        let accept = match *self.kind {
+            #[cfg(feature = "graphql")]
+            Kind::GraphQl { .. } => Some(ACCEPT),
+            _ => None,
+        };
+        for name in DESCRIPTIONS.into_iter().chain([CONTENT_LENGTH, TRANSFER_ENCODING]).chain(accept) {
+            kept.remove(&name);
+            kept.extend(sent.get_all(&name).iter().map(|line| (name.clone(), line.clone())));
         }
     }
 

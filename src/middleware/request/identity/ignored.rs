@@ -29,6 +29,10 @@ pub(crate) fn ignored_credentials(identity: &Identity) -> IgnoredCredentials {
         settings.insert("rfc9111".into());
     }
 
+    if identity.is_public {
+        settings.insert("public".into());
+    }
+
     let hash = settings.iter().fold(0, |hash, setting| xxh3_64_with_seed(setting.as_bytes(), hash));
     let cookies: BTreeSet<_> = identity.ignored_cookies.iter().map(AsRef::as_ref).collect();
     IgnoredCredentials::new((!settings.is_empty()).then_some(hash), cookies)
