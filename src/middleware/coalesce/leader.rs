@@ -117,7 +117,7 @@ impl Candidate {
                 {
                     return WorkResult::Declined;
                 }
-                let Some((request, headers)) = request.take() else { return WorkResult::Declined };
+                let Some((mut request, headers)) = request.take() else { return WorkResult::Declined };
 
                 let config = &context.config;
                 #[cfg(feature = "admin")]
@@ -135,7 +135,8 @@ impl Candidate {
                     part: part.as_deref(),
                     has_credentials: *has_credentials,
                 };
-                let storing = Storing { context, key, refreshes: start.refreshes, target: execution.target() };
+                let seen = context.diagnostics().on_call(&mut request.head, Purpose::Lead);
+                let storing = Storing { context, key, refreshes: start.refreshes, target: execution.target(), seen };
 
                 let leader = Leader { context, key, sharing, storing, submitted };
                 let result = leader.lead(start, request, OwnClient(client), &mut execution).await;
@@ -165,7 +166,7 @@ impl Leader<'_> {
     ) -> WorkResult<StoredResponse> {
         let config = &self.context.config;
         let diagnostics = self.context.diagnostics();
-        let seen = diagnostics.on_call(&mut request.head, Purpose::Lead);
+        let seen = &self.storing.seen;
 
         let mut cached = self.revalidation(start.previous.take());
         self.prepare_request(&mut request.head, &start, cached.as_mut());
@@ -188,7 +189,7 @@ impl Leader<'_> {
         };
 
         let answered = result.as_ref().ok();
-        answered.inspect(|response| diagnostics.on_execution(&seen, CallResult::Answered(response.extensions())));
+        answered.inspect(|response| diagnostics.on_execution(seen, CallResult::Answered(response.extensions())));
         let status = answered.map(Response::status);
 
         // Boxed, so that this future stays small while it waits for the inner service.
@@ -199,7 +200,7 @@ impl Leader<'_> {
             && !fresh.saturating_add(*stale).is_zero()
             && status.is_some_and(|status| status.is_success())
         {
-            diagnostics.on_execution(&seen, CallResult::Stored { tags: value.tags(), used: &used });
+            diagnostics.on_execution(seen, CallResult::Stored { tags: value.tags(), used: &used });
         }
         result
     }
@@ -628,7 +629,7 @@ impl Leader<'_> {
         match recorded {
             Recorded::OverLimit | Recorded::NoRoom if reach != Reach::Limited => {
                 if is_recorded {
-                    self.storing.not_cached(if matches!(recorded, Recorded::NoRoom) { "no_room" } else { "too_large" });
+                    self.storing.not_recorded(&recorded);
                 }
                 // The second such result in a row releases the replica that waits. Later requests can share again, so no time follows.
                 let releases = WorkResult::Uncacheable { ttl: Duration::ZERO, evicts: false };

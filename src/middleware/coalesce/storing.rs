@@ -8,6 +8,7 @@ use crate::{
     middleware::{
         body::recorder::Recorded,
         context::Context,
+        diagnostics::{CallResult, Observation},
         response::{body_check::Verdict, caching::Cacheability, stored::StoredResponse},
     },
     monitor::Target,
@@ -29,6 +30,7 @@ pub(crate) struct Storing<'a> {
     /// Other clients receive a stale response, which this flight refreshes.
     pub(crate) refreshes: bool,
     pub(crate) target: Target,
+    pub(crate) seen: Observation,
 }
 
 impl Storing<'_> {
@@ -42,8 +44,7 @@ impl Storing<'_> {
                 return WorkResult::Failed(None);
             }
             limited @ (Recorded::NoRoom | Recorded::OverLimit) => {
-                let is_large = matches!(limited, Recorded::OverLimit);
-                self.not_cached(if is_large { "too_large" } else { "no_room" });
+                self.not_recorded(&limited);
                 return self.uncacheable(false);
             }
         };
@@ -96,7 +97,16 @@ impl Storing<'_> {
     }
 
     /// Counts a response whose body is the reason why others do not receive it.
-    pub(super) fn not_cached(&self, reason: &'static str) {
+    fn not_cached(&self, reason: &'static str) {
         self.context.monitor.not_cached(&self.target, || (reason, None));
+    }
+
+    /// Counts a response whose recording has ended at a limit.
+    pub(super) fn not_recorded(&self, recorded: &Recorded) {
+        if let Recorded::NoRoom = recorded {
+            return self.not_cached("no_room");
+        }
+        self.not_cached("too_large");
+        self.context.diagnostics().on_execution(&self.seen, CallResult::TooLarge);
     }
 }

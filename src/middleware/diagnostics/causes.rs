@@ -1,131 +1,253 @@
-//! Names the headers, cookies and bodies that keep requests from sharing the right response, each with its remedy or its guide.
+//! Collects everything that keeps the requests of a route from sharing a response, so that one line of the log leads to the cure.
+//!
+//! One cause hides others: requests that bypass because of a cookie would next differ in their language. So each request is searched for
+//! all of them when it reaches the handler. The line waits for its response, by which time the rest of its burst has been searched too.
 
-use std::sync::{Arc, OnceLock};
+use std::{ptr, sync::Mutex};
 
 use http::{HeaderName, header::COOKIE, request::Parts};
 
 use super::{
-    grpc::UnlistedCalls,
-    inspection::{HEADER_GUIDE, InspectedLayer, Inspections, MAX_NAME, identity_guide},
+    advice::{Cause, advise},
+    inspection::{InspectedLayer, Inspections, MAX_NAME},
 };
 use crate::{
-    bounded::Throttle,
+    bounded::Table,
+    engine::Recent,
+    key::Digest,
     middleware::{
         outcome::BypassReason,
         request::{
-            classify::lines_with_reason, grpc_key::CallKeys, identity::Identity, key::Keys, nesting::UnlessTakenOver,
+            classify::lines_with_reason,
+            header_kind::{is_forwarding, is_fragment_header},
+            key::KeyInputs,
+            nesting::Receipt,
+            route_name::route_name,
         },
     },
     monitor::log_due,
-    semantics::grpc::message::{is_grpc, is_grpc_web},
+    sync::lock,
 };
+
+/// A URI counts as split once its requests have had this many combinations of headers. A proxy's headers split it with two.
+const SPLITTING_KEYS: usize = 4;
+
+/// The most headers of one request that are compared, and the most causes in one line. Clients can invent any number.
+const MAX_HEADERS: usize = 32;
+
+/// After a line, further causes of its route wait for three times as many requests as it has had, but for no more than this.
+const MAX_PAUSE: u64 = 256;
+
+/// The address of a layer's position. Clones share this state, and one may bypass a request that another shares.
+type LayerId = usize;
 
 #[derive(Default)]
 pub(super) struct Causes {
     bypasses: Inspections,
-    unlisted: UnlistedCalls,
-    pub(super) compressed_calls: Inspections,
-    /// Set after the warning, so that later requests take no lock.
-    pub(super) unknown_axum: OnceLock<()>,
+    misses: Inspections,
+    uris: Recent<(LayerId, Digest), Combinations, 512>,
+    /// Clients can invent the routes that the application has not declared, so those share the row `None`.
+    routes: Mutex<Table<(LayerId, Option<String>), Findings, 4096>>,
+}
+
+/// The keyed headers of the requests for one URI, each with a hash of its value.
+#[derive(Default)]
+struct Combinations(Vec<Vec<(String, u64)>>);
+
+#[derive(Default)]
+struct Findings {
+    causes: Table<Cause, (), MAX_HEADERS>,
+    /// A request has bypassed for a reason that correct setups do not have.
+    is_warning: bool,
+    has_news: bool,
+    requests: u64,
+    /// The number of requests at which the next line is due.
+    due_at: u64,
+}
+
+/// A request whose route may need a line.
+pub(super) struct Suspect {
+    route: String,
+    is_declared: bool,
+    receipt: Receipt,
 }
 
 impl Causes {
-    fn is_due(&self, reason: BypassReason) -> bool {
-        matches!(reason, BypassReason::Identity | BypassReason::Override) && self.bypasses.is_due()
+    /// Notes the causes in a request that is about to reach the handler. `bypass` is `None` if it leads a flight.
+    pub(super) fn inspect(
+        &self,
+        layer: InspectedLayer<'_>,
+        head: &mut Parts,
+        bypass: Option<BypassReason>,
+    ) -> Option<Box<Suspect>> {
+        let suspect = self.collect(layer, head, bypass, &[])?;
+        Some(Box::new(Suspect { receipt: Receipt::attach(&mut head.extensions), ..suspect }))
     }
 
-    /// Names the causes of the bypass of an HTTP request, unless an inner layer takes the request over.
+    /// Names the causes in the head of a gRPC call that bypasses. `metadata` is part of its key.
+    pub(super) fn inspect_call(
+        &self,
+        layer: InspectedLayer<'_>,
+        head: &Parts,
+        reason: BypassReason,
+        metadata: &[HeaderName],
+    ) {
+        if let Some(suspect) = self.collect(layer, head, Some(reason), metadata) {
+            self.report(layer, &suspect);
+        }
+    }
+
+    fn collect(
+        &self,
+        layer: InspectedLayer<'_>,
+        head: &Parts,
+        bypass: Option<BypassReason>,
+        metadata: &[HeaderName],
+    ) -> Option<Suspect> {
+        use BypassReason::{Extension, Identity, Override, UniqueHeader};
+
+        let is_due = match bypass {
+            None => self.misses.is_due(),
+            Some(Identity | Override | Extension | UniqueHeader) => self.bypasses.is_due(),
+            Some(_) => false,
+        };
+        if !is_due || layer.position.is_route_passed_on(head) {
+            return None;
+        }
+
+        let config = layer.config;
+        let key = config.keys.inputs(head, &config.identity)?;
+        let mut causes = if bypass.is_some() { causes_of_bypass(layer, head, &key, metadata) } else { Vec::new() };
+        causes.extend(self.splitting_headers(layer, key).into_iter().map(Cause::Differs));
+        if causes.is_empty() {
+            return None;
+        }
+
+        let (route, is_declared) = route_name(head, config.semantics);
+        let suspect = Suspect { route: route.into(), is_declared, receipt: Receipt::default() };
+        lock(&self.routes).row(suspect.row(layer))?.add(causes, matches!(bypass, Some(Extension | UniqueHeader)));
+        Some(suspect)
+    }
+
+    /// Returns the headers in which the requests for a URI have differed, if they are enough to split it.
+    fn splitting_headers(&self, layer: InspectedLayer<'_>, key: KeyInputs) -> Vec<String> {
+        let mut headers = key.by_default;
+        // Requests for a fragment are meant to have their own key.
+        headers.retain(|(name, _)| name.len() <= MAX_NAME && !is_fragment_header(name));
+        headers.truncate(MAX_HEADERS);
+
+        let uri = (id(layer), key.uri.digest());
+        let mut uris = self.uris.lock();
+        let mut combinations = uris.remove(&uri).map(|(_, known)| known).unwrap_or_default();
+        let splitting = combinations.add(headers);
+        uris.insert(uri, combinations);
+        splitting
+    }
+
+    /// Writes the line for the route of a request that has its response, unless an inner layer has taken the request over.
     ///
-    /// That layer may well share the request. Ignoring its credential here would then gain nothing, and expose other routes.
-    pub(super) fn inspect_bypass(&self, layer: InspectedLayer<'_>, head: &mut Parts, reason: BypassReason) {
-        if self.is_due(reason) && !layer.position.is_route_passed_on(head) {
-            let warnings = Arc::clone(layer.warnings);
-            let keys = layer.config.keys.clone();
-            let identity = layer.config.identity.clone();
-            let guide = identity_guide(layer.config);
-            let copy = head.clone();
-            UnlessTakenOver::defer(&mut head.extensions, move || {
-                name_all(&warnings, &keys, &identity, &copy, &[], guide);
-            });
+    /// That layer may well share it. Following the advice here would then gain nothing, and change other routes.
+    pub(super) fn report(&self, layer: InspectedLayer<'_>, suspect: &Suspect) {
+        if suspect.receipt.has_reached_inner_layer() {
+            return;
         }
-    }
+        let Some((causes, is_warning)) = lock(&self.routes).row(suspect.row(layer)).and_then(Findings::take_news)
+        else {
+            return;
+        };
 
-    /// Names the causes of the bypass of a gRPC call. One of an unlisted method may show that a listed one is misspelt.
-    pub(super) fn inspect_call(&self, layer: InspectedLayer<'_>, calls: &CallKeys, head: &Parts, reason: BypassReason) {
-        if reason == BypassReason::Method && is_grpc(&head.headers) {
-            self.unlisted.inspect(layer, &calls.methods, head.uri.path());
-        } else if reason == BypassReason::Content && is_grpc_web(&head.headers) && self.bypasses.is_due() {
-            log_due!(
-                WARN ONCE, layer.warnings, "grpc-web";
-                "gRPC-Web calls bypass the layer {layer:?}: put `GrpcWebLayer` outside it, so that it receives them as gRPC"
-            );
-        } else if self.is_due(reason) {
-            let guide = identity_guide(layer.config);
-            name_all(layer.warnings, &layer.config.keys, &layer.config.identity, head, &calls.metadata, guide);
-        }
-    }
-
-    /// Says that reads bypass because the layer cannot tell whether a request body of this type is empty.
-    pub(super) fn name_opaque_body(&self, layer: InspectedLayer<'_>, body_type: &str) {
-        // hyper's own body always reports its end, so this client has really left its stream open.
-        if !body_type.starts_with("hyper::") && self.bypasses.is_due() {
-            log_due!(
-                WARN ONCE, layer.warnings, "opaque body";
-                "requests bypass the layer {layer:?}, because their request body of type `{body_type}` does not report that it is \
-                 empty: put the middleware that wraps the body inside the layer; or, with the feature `axum`, add the layer in a \
-                 `Router::layer` call of its own, or put `MapRequestBodyLayer::new(axum::body::Body::new)` directly outside it"
-            );
+        // A cookie or a language may be what a correct route depends on, so those alone are no warning.
+        let line = advise(layer, &suspect.route, &causes);
+        if is_warning {
+            log_due!(WARN ONCE, layer.warnings, "unknown", &line; "{line}");
+        } else {
+            log_due!(INFO ONCE, layer.warnings, "unshared", &line; "{line}");
         }
     }
 }
 
-/// Names each header and cookie because of which a request bypasses. `guide` is for those that may identify a user.
-///
-/// One request cannot show whether its bypass is a mistake, so these lines are no warnings.
-fn name_all(warnings: &Throttle, keys: &Keys, identity: &Identity, head: &Parts, metadata: &[HeaderName], guide: &str) {
-    let layer = &keys.layer;
-    let in_key = keys.added_headers(head);
-    let has_partition = identity.partition(head).is_some();
+impl Suspect {
+    fn row(&self, layer: InspectedLayer<'_>) -> (LayerId, Option<String>) {
+        (id(layer), self.is_declared.then(|| self.route.clone()))
+    }
+}
 
-    for (name, line, reason) in lines_with_reason(head, identity) {
+impl Combinations {
+    /// Adds the headers of a request, and returns those that split the URI.
+    fn add(&mut self, headers: Vec<(String, u64)>) -> Vec<String> {
+        if !self.0.contains(&headers) {
+            self.0.truncate(SPLITTING_KEYS - 1);
+            self.0.push(headers);
+        }
+
+        let is_in_all = |header: &&(String, u64)| self.0.iter().all(|other| other.contains(header));
+        let differing: Vec<_> = self.0.iter().flatten().filter(|header| !is_in_all(header)).collect();
+        let has_two_values =
+            |(name, hash): &&(String, u64)| differing.iter().any(|other| other.0 == *name && other.1 != *hash);
+        let is_forwarded = |(name, _): &&(String, u64)| name.parse().is_ok_and(|name| is_forwarding(&name));
+        let is_split =
+            self.0.len() == SPLITTING_KEYS || differing.iter().any(|it| has_two_values(it) && is_forwarded(it));
+        if is_split { differing.into_iter().map(|(name, _)| name.clone()).collect() } else { Vec::new() }
+    }
+}
+
+impl Findings {
+    fn add(&mut self, causes: Vec<Cause>, is_warning: bool) {
+        self.requests += 1;
+        self.has_news |= is_warning && !self.is_warning;
+        self.is_warning |= is_warning;
+        for cause in causes {
+            self.has_news |= self.causes.replace(cause, ()).is_none();
+        }
+    }
+
+    /// Returns all causes and whether they are a warning, if a line is due.
+    fn take_news(&mut self) -> Option<(Vec<Cause>, bool)> {
+        if !self.has_news || self.requests < self.due_at {
+            return None;
+        }
+        self.has_news = false;
+        self.due_at = self.requests + (3 * self.requests).min(MAX_PAUSE);
+        Some((self.causes.keys().cloned().collect(), self.is_warning))
+    }
+}
+
+fn id(layer: InspectedLayer<'_>) -> LayerId {
+    ptr::from_ref(layer.position).addr()
+}
+
+/// Returns each cookie, header and extension that would make a request bypass on its own.
+fn causes_of_bypass(layer: InspectedLayer<'_>, head: &Parts, key: &KeyInputs, metadata: &[HeaderName]) -> Vec<Cause> {
+    let config = layer.config;
+    let identity = &config.identity;
+    let has_partition = identity.partition(head).is_some();
+    let mut causes = Vec::new();
+
+    for (name, line, reason) in lines_with_reason(head, identity).filter(|(name, ..)| name.as_str().len() <= MAX_NAME) {
         match reason {
-            BypassReason::Identity if has_partition || in_key.contains(name) || metadata.contains(name) => {}
-            BypassReason::Identity if identity.is_ignored_for_partition(name) => log_due!(
-                INFO ONCE, warnings, "partition", name;
-                "requests bypass the layer {layer:?}, because they have the header {name:?} and no partition: if they should \
-                 share, return one from `Identity::partition_by`, and put the middleware that finds the user outside the layer"
-            ),
-            BypassReason::Identity if *name == COOKIE => {
-                identity.unignored_cookies(line).for_each(|cookie| name_cookie(warnings, layer, cookie, guide));
+            BypassReason::Identity if has_partition || key.added.contains(name) || metadata.contains(name) => {}
+            BypassReason::Identity if identity.is_ignored_for_partition(name) => {
+                causes.push(Cause::NoPartition(name.to_string()));
             }
-            BypassReason::Identity | BypassReason::Override => name_header(warnings, layer, name, reason, guide),
+            BypassReason::Identity if *name == COOKIE => {
+                let names = identity.unignored_cookies(line).map(|name| name.filter(|name| name.len() <= MAX_NAME));
+                causes.extend(
+                    names
+                        .take(MAX_HEADERS / 2)
+                        .map(|name| name.map_or(Cause::MalformedCookie, |name| Cause::Cookie(name.into()))),
+                );
+            }
+            BypassReason::Identity => causes.push(Cause::Credential(name.to_string())),
+            BypassReason::Override => causes.push(Cause::Override(name.to_string())),
             _ => {}
         }
     }
-}
 
-fn name_cookie(warnings: &Throttle, layer: &str, name: Option<&str>, guide: &str) {
-    let name = name.filter(|name| name.len() <= MAX_NAME);
-    let cause = match name {
-        Some(name) => format!("cookie {name:?} may identify a user"),
-        None => "header \"cookie\" is malformed".into(),
-    };
-    log_due!(
-        INFO ONCE, warnings, "cookie", name;
-        "requests bypass the layer {layer:?}, because their {cause}; see the guide {guide}"
-    );
-}
-
-fn name_header(warnings: &Throttle, layer: &str, name: &HeaderName, reason: BypassReason, guide: &str) {
-    if name.as_str().len() > MAX_NAME {
-        return;
+    if identity.checks_extensions(has_partition) {
+        causes.extend(config.cache.extensions.unknown(&head.extensions).into_iter().map(Cause::Extension));
     }
-    let (effect, guide) = match reason {
-        BypassReason::Override => ("replace the method or the URI", HEADER_GUIDE),
-        _ => ("identify a user", guide),
-    };
-    log_due!(
-        INFO ONCE, warnings, "header", name;
-        "requests bypass the layer {layer:?}, because their header {name:?} may {effect}; see the guide {guide}"
-    );
+    let names = key.by_default.iter().map(|(name, _)| name);
+    let unique = names.filter(|name| name.len() <= MAX_NAME && config.keys.seen.is_unique(name));
+    causes.extend(unique.cloned().map(Cause::Unique));
+    causes
 }

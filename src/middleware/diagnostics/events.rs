@@ -56,6 +56,8 @@ pub(crate) enum CallResult<'a> {
     Answered(&'a Extensions),
     /// Its new response is stored with its own `tags`. `used` has the tags of the values that its handler has used.
     Stored { tags: &'a [Tag], used: &'a UsedTags },
+    /// Its response is not stored, because its body is too long or too slow.
+    TooLarge,
     /// Shadow mode has found how the request with this response would be answered in the mode "on".
     Predicted(Outcome, &'a response::Parts),
 }

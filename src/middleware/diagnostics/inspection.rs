@@ -33,6 +33,7 @@ pub(super) const MAX_NAME: usize = 100;
 /// Clients can invent methods of any length.
 const MAX_METHOD: usize = 24;
 
+pub(super) const EXTENSION_GUIDE: &str = "docs/keys.md#extensions";
 pub(super) const HEADER_GUIDE: &str = "docs/keys.md#headers-that-skip-the-cache";
 pub(super) const PUBLIC_GUIDE: &str = "docs/keys.md#public-pages";
 pub(super) const KEY_GUIDE: &str = "docs/keys.md#customizing-the-key";
@@ -103,7 +104,8 @@ pub(super) fn identity_guide(config: &Config) -> &'static str {
     if config.is_grpc() { "docs/grpc-and-clients.md#grpc-servers" } else { "docs/keys.md#signed-in-users" }
 }
 
-/// Returns the method and the route of a write.
+/// Returns the method and the route of a write, or only the path of a gRPC call.
 pub(super) fn write_name(config: &Config, write: &Parts) -> String {
-    format!("{:.MAX_METHOD$} {}", write.method.as_str(), route_name(write, config.semantics).0)
+    let (route, _) = route_name(write, config.semantics);
+    if config.is_grpc() { route.into() } else { format!("{:.MAX_METHOD$} {route}", write.method.as_str()) }
 }

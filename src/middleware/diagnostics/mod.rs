@@ -3,30 +3,33 @@
 //! The rest of the crate reports events to [`Diagnostics`], and knows nothing else of this folder. No event returns a decision about a
 //! response or the cache, so the request path can be read without it.
 
+mod advice;
+mod broad_writes;
 mod causes;
 mod events;
 mod grpc;
 mod inspection;
 mod obstacles;
 mod public;
+mod responses;
 mod rules;
 mod savings;
 mod settings;
 mod state;
 mod tags;
-mod unknown;
 
 use std::sync::Arc;
 
 use http::{request::Parts, response};
 
+use self::{
+    causes::Suspect,
+    inspection::{InspectedLayer, write_name},
+    savings::SampledRead,
+};
 pub(crate) use self::{
     events::{CallResult, NotPublic, Obstacle, Purpose, Role, Setup},
     state::DiagnosticsState,
-};
-use self::{
-    inspection::{InspectedLayer, write_name},
-    savings::SampledRead,
 };
 use super::{
     config::{Config, tag_extensions::PurgeTags},
@@ -37,7 +40,7 @@ use super::{
 };
 use crate::semantics::tags::CACHE_GROUP_INVALIDATION;
 
-/// What is kept of one request between its events. Unless the request is sampled, it allocates nothing.
+/// What is kept of one request between its events. Unless the request is inspected, it allocates nothing.
 #[derive(Default)]
 pub(crate) struct Observation {
     sample: Option<Box<SampledRead>>,
@@ -45,6 +48,7 @@ pub(crate) struct Observation {
     route: Option<KeptRoute>,
     /// Set for a request that bypasses, or would in the mode "on".
     bypass: Option<BypassReason>,
+    suspect: Option<Box<Suspect>>,
 }
 
 impl Observation {
@@ -96,15 +100,14 @@ impl<'a> Diagnostics<'a> {
         let route = |head: &_| Some(KeptRoute::of(head, layer.config.semantics));
         match purpose {
             Purpose::Lead => {
-                self.inspect_coalesced(head);
-                Observation { sample: None, route: route(head), bypass: None }
+                let suspect = self.inspect_coalesced(head);
+                Observation { sample: None, route: route(head), bypass: None, suspect }
             }
             Purpose::Bypass(reason) => {
-                if self.is_http() {
-                    state.causes.inspect_bypass(layer, head, reason);
-                }
-                state.unknown.inspect_bypass(layer, head, reason);
-                Observation { sample: None, route: tags::route_of_bypass(layer, head), bypass: Some(reason) }
+                // For gRPC, these were an obstacle, which comes with the metadata of the key.
+                let is_named = !self.is_http() && matches!(reason, BypassReason::Identity | BypassReason::Override);
+                let suspect = if is_named { None } else { state.causes.inspect(layer, head, Some(reason)) };
+                Observation { sample: None, route: tags::route_of_bypass(layer, head), bypass: Some(reason), suspect }
             }
             Purpose::Write => {
                 match self.is_http() {
@@ -114,17 +117,17 @@ impl<'a> Diagnostics<'a> {
                 Observation::default()
             }
             Purpose::Shadow => {
-                self.inspect_coalesced(head);
-                self.on_request(head, true)
+                let suspect = self.inspect_coalesced(head);
+                Observation { suspect, ..self.on_request(head, true) }
             }
         }
     }
 
-    fn inspect_coalesced(self, head: &Parts) {
-        self.state.unknown.inspect_key(self.layer, head);
+    fn inspect_coalesced(self, head: &mut Parts) -> Option<Box<Suspect>> {
         if !self.is_http() {
             self.state.named.method_names.inspect(self.layer, head);
         }
+        self.state.causes.inspect(self.layer, head, None)
     }
 
     /// No other client receives this response, or would in the mode "on".
@@ -132,15 +135,22 @@ impl<'a> Diagnostics<'a> {
         if has_unknown_tags {
             tags::warn_of_unknown_tags(self.layer);
         }
-        self.state.unknown.inspect_response(self.layer, head);
+        responses::inspect_extensions(self.layer, head, &self.state.unshared_responses);
     }
 
     /// The call of the inner service has come to a result.
     pub(crate) fn on_execution(self, seen: &Observation, execution: CallResult<'_>) {
+        if let Some(suspect) = &seen.suspect {
+            self.state.causes.report(self.layer, suspect);
+        }
         match (execution, &seen.route) {
             (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
             (CallResult::Stored { tags, used }, Some(route)) => tags::inspect_used_tags(self.layer, route, used, tags),
-            (CallResult::Answered(_) | CallResult::Stored { .. }, None) => {}
+            (CallResult::TooLarge, Some(route)) if self.layer.config.cache.is_caching() => {
+                self.state.named.savings.count_large_body();
+                responses::name_large_body(self.layer, &route.name());
+            }
+            (CallResult::Answered(_) | CallResult::Stored { .. } | CallResult::TooLarge, _) => {}
             (CallResult::Predicted(outcome, response), _) => {
                 if let Some(sample) = &seen.sample {
                     self.state.named.savings.count(self.layer, sample, outcome, response);
@@ -160,7 +170,7 @@ impl<'a> Diagnostics<'a> {
             if !has_header {
                 rules::inspect_lack_of_rules(layer);
             }
-            rules::inspect_write(layer, head, has_header, &self.state.named.broad_writes);
+            rules::inspect_write(layer, head, has_header, &self.state.named);
         }
         rules::inspect_targets(layer, head, &self.state.named.traffic);
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
@@ -203,7 +213,7 @@ impl<'a> Diagnostics<'a> {
             Setup::Method(role, method) => self.state.named.method_names.add(role, method),
             Setup::Done => {
                 settings::inspect(self.layer);
-                unknown::inspect_names(self.layer);
+                responses::inspect_names(self.layer);
             }
         }
     }

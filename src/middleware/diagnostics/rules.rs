@@ -1,13 +1,13 @@
 //! Names the rules and layers whose invalidation cannot work as their author meant, each with the remedy.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
 use http::{Method, request::Parts};
 
-use super::inspection::{InspectedLayer, Traffic, write_name};
+use super::{
+    inspection::{InspectedLayer, Traffic},
+    state::NamedState,
+};
 use crate::{
     engine::Mode,
     middleware::{
@@ -27,9 +27,6 @@ use crate::{
 
 /// A target is reported after this many requests. They are few, so that a developer who tries a new rule sees the line.
 const REQUESTS: u64 = 20;
-
-/// One in so many writes that invalidate everything is named, so that the log has the frequent ones.
-const BROAD_WRITES: u64 = 101;
 
 /// Names the targets of a write's rules that have matched no request. A page can be rarely read, so this is no warning.
 pub(super) fn inspect_targets(layer: InspectedLayer<'_>, head: &Parts, traffic: &Traffic) {
@@ -128,7 +125,7 @@ fn never_applies(layer: InspectedLayer<'_>, rule: &Rule, head: &Parts, cause: &s
 }
 
 /// Inspects a successful HTTP write whose handler has returned no `PurgeTags`. `has_header` says that it names tags in a header.
-pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header: bool, broad_writes: &AtomicU64) {
+pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header: bool, state: &NamedState) {
     let Some(rules) = layer.config.family.rules() else { return };
     // The advice below is about the method on the request line, which may have its rule.
     if rules.names(head) || possible_methods(head).len() > 1 {
@@ -151,7 +148,7 @@ pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header:
     }
 
     if has_everything {
-        name_frequent_write(layer, head, broad_writes);
+        state.note_broad_write(layer, head);
     }
     let is_covered = has_everything
         || layer.config.invalidation.everything.is_some()
@@ -159,24 +156,6 @@ pub(super) fn inspect_write(layer: InspectedLayer<'_>, head: &Parts, has_header:
         || Effect::has_inner_layer(&head.extensions);
     if rules.everything && !is_covered && !has_header {
         name_lack_of_everything(layer, head);
-    }
-}
-
-/// Counts a write that invalidates everything, and names the setting that keeps the hits if that is only the default.
-pub(super) fn name_frequent_write(layer: InspectedLayer<'_>, head: &Parts, count: &AtomicU64) {
-    let config = layer.config;
-    if !config.cache.is_caching() || config.invalidation.everything.is_some() {
-        return;
-    }
-    if (count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(BROAD_WRITES) {
-        let (write, remedy) = match config.is_grpc() {
-            true => (route_name(head, config.semantics).0.into_owned(), "name the methods that write in `writes`"),
-            false => (write_name(config, head), "name the routes that it changes with `Invalidation::route`"),
-        };
-        log_due!(
-            INFO ONCE, layer.warnings, "broad write", &write;
-            "each {write:?} invalidates all responses of the layer {layer:?}, because no rule names it: to keep more hits, {remedy}"
-        );
     }
 }
 

@@ -70,6 +70,9 @@ struct Window {
     executed: u64,
     personal: u64,
     causes: Table<LostHit, u64, 256>,
+    /// The writes of each route that have invalidated everything. These and the next are exact counts.
+    broad_writes: Table<String, u64, 64>,
+    large_bodies: u64,
 }
 
 /// Why a read has reached the handler.
@@ -124,6 +127,16 @@ impl Savings {
         if let Some(window) = ended {
             window.log(layer);
         }
+    }
+
+    pub(super) fn count_broad_write(&self, write: &str) {
+        if let Some(count) = lock(&self.window).broad_writes.row(write) {
+            *count += 1;
+        }
+    }
+
+    pub(super) fn count_large_body(&self) {
+        lock(&self.window).large_bodies += 1;
     }
 
     fn causes_of_miss(&self, config: &Config, read: &SampledRead, head: &response::Parts) -> Vec<LostHit> {
@@ -250,7 +263,16 @@ impl Window {
         };
         let frequent: Vec<_> = self.causes.iter().filter(|(_, count)| **count * 100 >= reads * FREQUENT).collect();
         if frequent.is_empty() {
-            log_due!(INFO ONCE, layer.warnings, "executed"; "{}", line(executed, "reached the handler", SAVINGS_GUIDE));
+            let write = self.broad_writes.iter().max_by_key(|(_, count)| **count);
+            let mut text = String::from("reached the handler");
+            text.extend(
+                write.map(|(write, count)| format!(", {write:?} emptied the cache most often ({count} times)")),
+            );
+            if self.large_bodies > 0 {
+                text += &format!(", {} responses exceeded the limit max_body or body_timeout", self.large_bodies);
+            }
+            let subject = (write.map(|(write, _)| write), self.large_bodies > 0);
+            log_due!(INFO ONCE, layer.warnings, "executed", subject; "{}", line(executed, &text, SAVINGS_GUIDE));
         }
         for (LostHit { text, guide, may_be_personal }, &count) in frequent {
             if *may_be_personal && personal * 100 <= reads * PERSONAL {

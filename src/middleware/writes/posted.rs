@@ -16,6 +16,7 @@ use crate::{
             storing::{Draft, Storing},
         },
         context::Context,
+        diagnostics::Observation,
         response::stored::StoredResponse,
     },
     monitor::Target,
@@ -59,7 +60,8 @@ pub(super) async fn store_posted(
     let recording = async {
         let (body, recorded) = context.record_whole(body, length).await;
         let verdict = sharing.verdict(&head, &recorded);
-        let result = Storing { context, key: &key, refreshes: false, target }.result(draft, recorded, verdict);
+        let storing = Storing { context, key: &key, refreshes: false, target, seen: Observation::default() };
+        let result = storing.result(draft, recorded, verdict);
         // A failure must not count against `GET` requests. An error means that one of them leads.
         let _ = sender.send(if matches!(result, WorkResult::Value { .. }) { result } else { WorkResult::Declined });
         body
