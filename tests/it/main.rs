@@ -30,6 +30,7 @@ mod max_executions;
 mod memory;
 mod monitoring;
 mod never_silent;
+mod one_line;
 mod outage_shares;
 mod outgoing;
 #[cfg(unix)]

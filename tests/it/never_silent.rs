@@ -1,6 +1,6 @@
 //! Each cause that keeps a layer from saving work has one line in the log, with a guide or a remedy that works.
 
-use axum::{Router, extract::Request};
+use axum::{Router, extract::Request, routing::any};
 use support::log::Log;
 use tokio::time::sleep;
 use tower_singleflight::{
@@ -35,10 +35,10 @@ async fn shares(app: &Router, name: &str, value: impl Fn(u8) -> String) -> bool 
 }
 
 #[tokio::test(start_paused = true)]
-async fn header_of_a_mesh_is_named_once() {
+async fn header_of_a_gateway_is_named_once() {
     let log = Log::install();
-    // Istio, Linkerd, and two of Azure App Service.
-    for name in ["x-forwarded-client-cert", "l5d-client-id", "x-arr-clientcert", "x-original-url"] {
+    // Envoy at the edge, and two of Azure App Service.
+    for name in ["x-forwarded-client-cert", "x-arr-clientcert", "x-original-url"] {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| format!("s3cret{number}")).await);
             let [line] = <[String; 1]>::try_from(log.take()).unwrap();
@@ -60,7 +60,9 @@ async fn each_cookie_is_named_once() {
     let ignoring = |names: &[&str]| cached(layer().identity(Identity::new().ignore_cookies(names)));
 
     assert!(!shares(&ignoring(&["theme"]), "cookie", line).await);
-    log.assert(&[&["INFO", "cookie \"_ga\""], &["INFO", "cookie \"_fbp\""]]);
+    let [logged] = <[String; 1]>::try_from(log.take()).unwrap();
+    assert!(["INFO", "cookie \"_ga\"", "cookie \"_fbp\""].iter().all(|part| logged.contains(part)), "{logged}");
+    assert!(!logged.contains("theme") && !logged.contains("s3cret"), "{logged}");
     assert!(shares(&ignoring(&["theme", "_ga", "_fbp"]), "cookie", line).await);
     assert!(!shares(&ignoring(&[]), "cookie", |_| "s3cret".into()).await);
     let [line] = <[String; 1]>::try_from(log.take()).unwrap();
@@ -77,12 +79,12 @@ async fn only_the_cause_is_named() {
 
     let identity = Identity::new().ignore_header("authorization").partition_by(|_| None::<String>);
     send(&cached(layer().identity(identity)), get_with(URI, "authorization", "b")).await;
-    log.assert(&[&["INFO", "and no partition"]]);
+    log.assert(&[&["INFO", "comes with no partition"]]);
 }
 
-/// Fails if the log offers a setting, which would let a cache hit skip a permission check.
+/// Fails if the log offers to ignore it, which would let a cache hit skip a permission check.
 #[tokio::test(start_paused = true)]
-async fn line_about_a_credential_names_only_the_guide() {
+async fn line_about_a_credential_offers_no_way_around_a_login() {
     let log = Log::install();
     for name in ["authorization", "cookie", "x-api-key"] {
         send(&cached(layer()), get_with(URI, name, "sid=1")).await;
@@ -99,28 +101,32 @@ async fn invented_names_are_bounded() {
     for number in 0..500 {
         send(&app, get_with(URI, "cookie", &format!("invented{number}=1"))).await;
     }
-    assert_eq!(log.take().len(), 20);
+    let lines = log.take();
+    assert!(lines.len() <= 5 && lines.iter().all(|line| line.matches("invented").count() <= 32), "{lines:#?}");
 
     sleep(secs(60)).await;
-    for _ in 0..100 {
-        send(&app, get_with(URI, "l5d-client-id", "web")).await;
+    for _ in 0..1000 {
+        send(&app, get_with(URI, "x-arr-clientcert", "web")).await;
     }
-    log.assert(&[&["l5d-client-id"], &["INFO", "saves little"]]);
+    let lines = log.take();
+    let is_named = |line: &&String| line.contains("share no response") && line.contains("x-arr-clientcert");
+    assert_eq!(lines.iter().filter(is_named).count(), 1, "{lines:#?}");
 }
 
 /// Fails if the messages about invented cookies use up the limit of another kind.
 #[tokio::test(start_paused = true)]
 async fn invented_names_suppress_no_other_kind() {
     let log = Log::install();
-    let app = cached(layer().outgoing());
-    for number in 0..50 {
-        send(&app, get_with(URI, "cookie", &format!("invented{number}=1"))).await;
+    let paths = || (0..50).map(|number| format!("/{number}"));
+    let routes = paths().fold(Router::new(), |routes, path| routes.route(&path, any(cookies)));
+    let app = routes.layer(layer().outgoing().ttl(secs(60)));
+    for (number, path) in paths().enumerate() {
+        send(&app, get_with(&path, "cookie", &format!("invented{number}=1"))).await;
     }
     assert_eq!(log.take().len(), 20);
 
-    send(&app, get_with(URI, "l5d-client-id", "web")).await;
-    send(&app, request("PUT", URI, &[], "")).await;
-    log.assert(&[&["INFO", "l5d-client-id"], &["WARN", "invalidates only its own URI"]]);
+    send(&app, request("PUT", "/1", &[], "")).await;
+    log.assert(&[&["WARN", "invalidates only its own URI"]]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,6 +135,8 @@ async fn header_that_splits_the_key_is_named_once() {
     for name in ["correlation_id", "x-forwarded-server"] {
         for mode in [Mode::On, Mode::Shadow] {
             assert!(!shares(&cached(layer().mode(mode)), name, |number| number.to_string()).await);
+            // A prediction ends in the background.
+            sleep(secs(1)).await;
             log.assert(&[&["INFO", name, "part of the key", "keys.md"]]);
         }
 
@@ -254,8 +262,8 @@ async fn grpc_method_that_never_matches_is_named_once() {
         grpc::send(&right, other).await;
         sleep(secs(60)).await;
     }
-    grpc::send(&right, grpc::request(&[("l5d-client-id", "web")], grpc::message("ada"))).await;
-    log.assert(&[&["header \"l5d-client-id\""]]);
+    grpc::send(&right, grpc::request(&[("x-arr-clientcert", "web")], grpc::message("ada"))).await;
+    log.assert(&[&["header \"x-arr-clientcert\""]]);
 }
 
 #[tokio::test(start_paused = true)]

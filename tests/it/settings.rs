@@ -329,7 +329,7 @@ fn mistakes_are_errors_with_a_remedy() {
         [error::<LayerSettings>, error::<GrpcSettings>, error::<GroupSettings>, error::<BackendSettings>];
     let memory = |name: &str, value: Value| json!({ "address": "memory://", "application": "shop", name: value });
     for (error, expected) in [
-        (http(json!({ "tll": "5s" })), "unknown field `tll`, expected one of `mode`"),
+        (http(json!({ "tll": "5s" })), "unknown field `tll`, expected one of `public`"),
         (http(json!({ "limits": { "max_bodies": 1 } })), "unknown field `max_bodies`"),
         (http(json!({ "key": { "ignore": [] } })), "unknown field `ignore`"),
         (http(json!({ "ttl": 5 })), "time unit needed"),

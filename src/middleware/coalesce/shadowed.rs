@@ -171,8 +171,15 @@ impl Shadowed {
                 (content, trailers)
             }
             Tapped::Unfinished if is_in_time => return Sharing::Waiting { reason: "cancelled", tags },
-            _ if config.stream_followers && !is_checked => return Sharing::Waiting { reason: "too_large", tags },
-            _ => return self.refused("too_large"),
+            _ => {
+                self.context.diagnostics().on_execution(&self.seen, CallResult::TooLarge);
+                let is_streamed = config.stream_followers && !is_checked;
+                return if is_streamed {
+                    Sharing::Waiting { reason: "too_large", tags }
+                } else {
+                    self.refused("too_large")
+                };
+            }
         };
 
         let freshness = match (config.semantics, content) {

@@ -118,7 +118,7 @@ impl<'a> Diagnostics<'a> {
             }
             Purpose::Shadow => {
                 let suspect = self.inspect_coalesced(head);
-                Observation { suspect, ..self.on_request(head, true) }
+                Observation { suspect, route: route(head), ..self.on_request(head, true) }
             }
         }
     }
@@ -147,7 +147,7 @@ impl<'a> Diagnostics<'a> {
             (CallResult::Answered(response), Some(route)) => tags::inspect_ignored_purge(self.layer, route, response),
             (CallResult::Stored { tags, used }, Some(route)) => tags::inspect_used_tags(self.layer, route, used, tags),
             (CallResult::TooLarge, Some(route)) if self.layer.config.cache.is_caching() => {
-                self.state.named.savings.count_large_body();
+                self.state.named.savings.note_large_body();
                 responses::name_large_body(self.layer, &route.name());
             }
             (CallResult::Answered(_) | CallResult::Stored { .. } | CallResult::TooLarge, _) => {}

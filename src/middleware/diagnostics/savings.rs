@@ -70,9 +70,9 @@ struct Window {
     executed: u64,
     personal: u64,
     causes: Table<LostHit, u64, 256>,
-    /// The writes of each route that have invalidated everything. These and the next are exact counts.
+    /// The writes of each route that have invalidated everything. These are exact counts.
     broad_writes: Table<String, u64, 64>,
-    large_bodies: u64,
+    has_large_body: bool,
 }
 
 /// Why a read has reached the handler.
@@ -135,8 +135,8 @@ impl Savings {
         }
     }
 
-    pub(super) fn count_large_body(&self) {
-        lock(&self.window).large_bodies += 1;
+    pub(super) fn note_large_body(&self) {
+        lock(&self.window).has_large_body = true;
     }
 
     fn causes_of_miss(&self, config: &Config, read: &SampledRead, head: &response::Parts) -> Vec<LostHit> {
@@ -268,10 +268,10 @@ impl Window {
             text.extend(
                 write.map(|(write, count)| format!(", {write:?} emptied the cache most often ({count} times)")),
             );
-            if self.large_bodies > 0 {
-                text += &format!(", {} responses exceeded the limit max_body or body_timeout", self.large_bodies);
+            if self.has_large_body {
+                text += ", responses exceeded the limit max_body or body_timeout";
             }
-            let subject = (write.map(|(write, _)| write), self.large_bodies > 0);
+            let subject = (write.map(|(write, _)| write), self.has_large_body);
             log_due!(INFO ONCE, layer.warnings, "executed", subject; "{}", line(executed, &text, SAVINGS_GUIDE));
         }
         for (LostHit { text, guide, may_be_personal }, &count) in frequent {

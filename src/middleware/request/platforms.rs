@@ -1,4 +1,4 @@
-//! What load balancers, CDNs, meshes and tracers add to a request. `tests/it/http/platforms.txt` has a sample of each.
+//! What load balancers, CDNs, meshes and tracers add to a request. `tests/helpers/support/platforms.txt` has a sample of each.
 //!
 //! A header that is missing here counts with its whole value, which is safe but can split a page. A visitor's location, device and bot
 //! score are missing on purpose, and so is a context that holds an authorizer's claims, because handlers read them. Ids whose names

@@ -26,6 +26,7 @@ pub mod locks;
 pub mod log;
 pub mod matrix;
 mod noise;
+pub mod platforms;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 #[cfg(feature = "redis")]

@@ -7,12 +7,15 @@ use axum::{
     body::Body,
     extract::{ConnectInfo, DefaultBodyLimit, Path, Request},
     middleware::map_response,
-    response::Response,
+    response::{Redirect, Response},
     routing::get as on_get,
 };
 use http::StatusCode;
 use support::log::Log;
-use tokio::time::Instant;
+use tokio::{net::UnixStream, time::Instant};
+use tonic::transport::server::Connected;
+use tower::{ServiceBuilder, ServiceExt};
+use tower_http::follow_redirect::{FollowRedirectLayer, RequestUri};
 use tower_singleflight::{BypassReason, Identity, Mode, Outcome, SingleflightLayer, settings::LayerSettings};
 
 use crate::http::support::{
@@ -64,6 +67,33 @@ async fn users_in_extensions_receive_their_own_pages() {
 async fn address_of_the_client_is_unknown() {
     let address = ConnectInfo(SocketAddr::from(([192, 0, 2, 1], 4711)));
     assert_eq!(second(layer(), || with(get(URI), address)).await, BYPASSED);
+}
+
+/// Fails if one process receives the reply for the credentials of another.
+#[tokio::test(start_paused = true)]
+async fn peer_of_a_unix_socket_is_unknown() {
+    let peer = UnixStream::pair().unwrap().0.connect_info();
+    for layer in [layer(), layer().public(true)] {
+        assert_eq!(second(layer, || with(get(URI), peer.clone())).await, BYPASSED);
+    }
+}
+
+/// tonic adds it for a transport that has nothing to say about its peer.
+#[tokio::test(start_paused = true)]
+async fn unit_is_known() {
+    assert!(matches!(second(layer(), || with(get(URI), ())).await, Outcome::Hit { .. }));
+}
+
+/// Fails if a caller resolves links against the wrong URI, because its copy of the response lacks the end of the redirects.
+#[tokio::test(start_paused = true)]
+async fn end_of_a_redirect_is_content() {
+    let upstream =
+        Router::new().route("/old", on_get(async || Redirect::to("/new"))).route("/new", on_get(async || ()));
+    let client = ServiceBuilder::new().layer(layer().ttl(secs(60))).layer(FollowRedirectLayer::new()).service(upstream);
+    for _ in 0..2 {
+        let response = client.clone().oneshot(get("http://a.test/old")).await.unwrap();
+        assert_eq!(response.extensions().get().map(|RequestUri(uri)| uri.path()), Some("/new"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

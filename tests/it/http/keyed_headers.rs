@@ -3,13 +3,11 @@
 use axum::{Router, body::Body, extract::Request};
 use support::log::Log;
 use tokio::time::Instant;
-use tower_singleflight::{
-    BypassReason, HttpCaching, Identity, Mode, Outcome, SingleflightLayer, settings::LayerSettings,
-};
+use tower_singleflight::{BypassReason, HttpCaching, Identity, Outcome, SingleflightLayer, settings::LayerSettings};
 
 use crate::http::support::{
-    Calls, URI, app, caching_fleet, call_number, count_led, get, get_with, is_hit, layer, outcome, request, secs, send,
-    send_all, text,
+    Calls, URI, app, caching_fleet, call_number, count_led, get_with, is_hit, layer, outcome, request, secs, send,
+    send_all,
 };
 
 type Lines<'a> = &'a [(&'a str, &'a str)];
@@ -43,6 +41,7 @@ async fn header_that_a_handler_may_read_keeps_requests_apart() {
         ("accept", "application/json", "text/html,*/*;q=0.8"),
         ("accept-language", "de", "en"),
         ("baggage", "shop=a,sentry-trace_id=1", "shop=b,sentry-trace_id=1"),
+        ("baggage", "session.id=1,user.id=1", "session.id=1,user.id=2"),
         ("cf-ipcountry", "DE", "US"),
         ("forwarded", "for=10.0.0.1", "for=192.0.2.1"),
         ("origin", "https://a.test", "https://b.test"),
@@ -55,6 +54,8 @@ async fn header_that_a_handler_may_read_keeps_requests_apart() {
         ("x-forwarded-for", "10.0.0.1, 10.0.0.2", "10.0.0.1, 192.0.2.1"),
         ("x-forwarded-for", "10.0.0.1", "private"),
         ("x-real-ip", "[fd00::1]:4711", "2001:db8::1"),
+        ("x-amzn-lambda-context", r#"{"identity":{"identity_id":"a"}}"#, r#"{"identity":{"identity_id":"b"}}"#),
+        ("x-forwarded-server", "a.test", "b.test"),
         ("x-shop", "a", "b"),
         ("x-transaction-id", "1", "2"),
     ] {
@@ -82,8 +83,8 @@ async fn header_of_a_connection_or_a_single_request_does_not() {
         ("referer", "https://a.test/1", "https://a.test/2"),
         ("sec-ch-ua-platform", "\"Linux\"", "\"Windows\""),
         ("traceparent", "1", "2"),
-        ("user-agent", CHROME, FIREFOX),
-        ("user-agent", IPHONE, ANDROID),
+        ("user-agent", CHROME, "Mozilla/5.0 (Windows NT 10.0; Win64; x64; rv:143.0) Gecko/20100101 Firefox/143.0"),
+        ("user-agent", ANDROID, "Mozilla/5.0 (Linux; Android 10; K) Chrome/140.0.0.0 Mobile Safari/537.36"),
         ("x-amzn-trace-id", "1", "2"),
         ("x-envoy-attempt-count", "1", "2"),
         ("x-forwarded-for", "192.0.2.1, 10.0.0.1", "198.51.100.7:4711,10.0.0.2"),
@@ -93,6 +94,39 @@ async fn header_of_a_connection_or_a_single_request_does_not() {
         assert!(shares(layer(), &[(name, one)], &[(name, other)]).await, "{name}: {one}");
     }
     assert!(shares(layer(), &[("x-a", "1"), ("x-b", "2")], &[("x-b", "2"), ("x-a", "1")]).await);
+    assert!(shares(layer(), &[("baggage", "sentry-trace_id=1,session.id=2")], &[]).await);
+}
+
+/// Fails unless each value leads once, and so shares its page with no other.
+async fn assert_all_differ(name: &str, values: &[&str]) {
+    let app = cached(layer());
+    for value in values {
+        assert_eq!(outcome(&send(&app, get_with(URI, name, value)).await), Outcome::Led, "{value}");
+    }
+}
+
+/// Fails if a page for one network, such as a VPN, can reach another network or the internet.
+#[tokio::test(start_paused = true)]
+async fn each_range_that_is_not_global_has_its_own_page() {
+    let ipv4 = "8.8.8.8 0.0.0.0 10.0.0.1 100.101.1.2 127.0.0.1 169.254.0.1 172.31.0.1 192.0.0.1 192.168.0.1 198.19.0.1 224.0.0.1 240.0.0.1";
+    let ipv6 = "::1 :: 64:ff9b:1::1 2001:2::1 fd7a::1 fe80::1 fec0::1";
+    assert_all_differ("x-forwarded-for", &ipv4.split(' ').chain(ipv6.split(' ')).collect::<Vec<_>>()).await;
+
+    for (one, other) in
+        [("100.64.0.0", "::ffff:100.127.255.255"), ("100.63.255.255", "100.128.0.0"), ("172.32.0.1", "2606:4700::1")]
+    {
+        assert!(shares(layer(), &[("x-real-ip", one)], &[("x-real-ip", other)]).await, "{one} {other}");
+    }
+}
+
+/// Fails if a visitor can be offered the installer of another system.
+#[tokio::test(start_paused = true)]
+async fn each_system_has_its_own_page() {
+    let mac = "Mozilla/5.0 (Macintosh; Intel Mac OS X 10_15_7) AppleWebKit/605.1.15 Version/18.6 Safari/605.1.15";
+    let ipad = "Mozilla/5.0 (iPad; CPU OS 18_6 like Mac OS X) AppleWebKit/605.1.15 Mobile/15E148 Safari/604.1";
+    let chromebook = "Mozilla/5.0 (X11; CrOS x86_64 14541.0.0) AppleWebKit/537.36 Chrome/140.0.0.0 Safari/537.36";
+    let tablet = "Mozilla/5.0 (Linux; Android 10; K) AppleWebKit/537.36 Chrome/140.0.0.0 Safari/537.36";
+    assert_all_differ("user-agent", &[CHROME, FIREFOX, IPHONE, ANDROID, mac, ipad, chromebook, tablet]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,6 +212,20 @@ async fn header_without_repeats_stops_filling_the_cache() {
     }
 }
 
+/// Fails if one client with invented values keeps a header's other values out of the cache for good.
+#[tokio::test(start_paused = true)]
+async fn verdict_about_a_header_ends_with_repeats_or_with_time() {
+    for repeats in [10, 0] {
+        let app = cached(layer());
+        send_all((0..120).map(|number| (app.clone(), stamped(number)))).await;
+        assert_eq!(outcome(&send(&app, stamped(120)).await), UNIQUE);
+
+        send_all((0..repeats).map(|_| (app.clone(), stamped(0)))).await;
+        tokio::time::sleep(secs(if repeats == 0 { 60 } else { 0 })).await;
+        assert_eq!(outcome(&send(&app, stamped(121)).await), Outcome::Led, "{repeats}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn header_with_many_values_that_repeat_keeps_its_hits() {
     let app = cached(layer());
@@ -198,23 +246,4 @@ async fn request_with_a_unique_header_takes_a_permit() {
     let responses = send_all((100..106).map(|number| (app.clone(), stamped(number)))).await;
     assert!(responses.iter().all(|response| outcome(response) == UNIQUE));
     assert_eq!(start.elapsed().as_secs(), 3);
-}
-
-#[tokio::test(start_paused = true)]
-async fn log_names_a_header_that_splits_a_page() {
-    let log = Log::install();
-    for mode in [Mode::On, Mode::Shadow] {
-        let app = cached(layer().mode(mode));
-        for (language, agent) in [("de", CHROME), ("en", IPHONE), ("de", IPHONE), ("fr", FIREFOX)] {
-            text(send(&app, request("GET", URI, &[("accept-language", language), ("user-agent", agent)], "")).await)
-                .await;
-        }
-        text(send(&app, get(URI)).await).await;
-        log.assert(&[]);
-
-        for language in ["da", "nl", "it"] {
-            text(send(&app, get_with(URI, "accept-language", language)).await).await;
-        }
-        log.assert(&[&["INFO", "route \"/report\"", "ignore_headers([\"accept-language\"])"]]);
-    }
 }

@@ -19,7 +19,12 @@ fn at(host: &str, path: &str) -> Request {
 
 #[tokio::test(start_paused = true)]
 async fn broken_replica_reports_its_own_health() {
-    let probes: [fn() -> Request; 8] = [
+    let probes: [fn() -> Request; 13] = [
+        || at("shop.example", "/health"),
+        || at("shop.example", "/healthz?full"),
+        || at("shop.example", "/livez"),
+        || at("shop.example", "/readyz"),
+        || get_with(URI, "user-agent", "Render/1.0"),
         || at("10.1.0.7:3000", "/healthz"),
         || at("203.0.113.9", "/ready/"),
         || at("[::1]:3000", "/api/health?full"),
@@ -43,7 +48,9 @@ async fn broken_replica_reports_its_own_health() {
 async fn pages_with_similar_names_and_pages_on_localhost_are_shared() {
     let [one, other] = caching_fleet(&Calls::default(), call_number);
     for (first, second, path) in [
-        ("shop.example", "shop.example", "/health"),
+        ("shop.example", "shop.example", "/topics/health"),
+        ("shop.example", "shop.example", "/health/diets"),
+        ("shop.example", "shop.example", "/status"),
         ("127.0.0.1:3000", "127.0.0.1:3001", "/products/7"),
         ("localhost", "localhost", "/orders/7/status"),
     ] {
@@ -60,6 +67,10 @@ async fn probe_takes_no_permit() {
 
     let scrape = || request("GET", URI, &[("user-agent", "Prometheus/3.5.0"), ("authorization", "Bearer x")], "");
     let start = Instant::now();
-    send_all([scrape(), scrape(), at("10.1.0.7", "/healthz")].map(|probe| (app.clone(), probe))).await;
+    send_all(
+        [scrape(), scrape(), at("10.1.0.7", "/healthz"), at("shop.example", "/readyz")]
+            .map(|probe| (app.clone(), probe)),
+    )
+    .await;
     assert_eq!(start.elapsed(), secs(1));
 }

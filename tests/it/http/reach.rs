@@ -216,7 +216,7 @@ async fn log_names_a_frequent_write_that_invalidates_everything_by_default() {
     let log = Log::install();
     for (invalidation, writes, is_named) in [
         (Invalidation::new(), 300, true),
-        (Invalidation::new(), 50, false),
+        (Invalidation::new(), 19, false),
         (Invalidation::new().everything(), 300, false),
         (Invalidation::new().route("/beacon", []), 300, false),
     ] {

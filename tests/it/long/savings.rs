@@ -9,7 +9,7 @@ use axum::{
 };
 use support::log::Log;
 use tokio::time::sleep;
-use tower_singleflight::{HttpCaching, Identity, Invalidation, Mode, SingleflightLayer, backend::Memory};
+use tower_singleflight::{HttpCaching, Identity, Invalidation, Limits, Mode, SingleflightLayer, backend::Memory};
 
 use crate::http::support::{get, get_with, millis, request, secs, send, text, trusting_vary};
 
@@ -23,6 +23,7 @@ fn site(layer: SingleflightLayer) -> Router {
         .route("/other", route(async || "other").layer(other))
         .route("/with/{name}/{value}", route(async |Path(header): Path<(String, String)>| ([header], "page")))
         .route("/views", post(async || ()))
+        .route("/orders", post(async || ()))
         .fallback(async || "any")
         .layer(layer)
 }
@@ -49,14 +50,15 @@ async fn assert_lines(
         for parts in expected {
             assert!(lines.iter().any(|line| parts.iter().all(|part| line.contains(part))), "{mode}: {lines:#?}");
         }
+        assert!(!lines.concat().contains('`'), "{lines:#?}");
         lines.iter().for_each(|line| assert_names_a_guide(line));
     }
 }
 
-/// Fails if a line offers code, or unless it ends with a section of a guide that exists.
+/// Fails if a line offers to ignore something, or unless it ends with a section of a guide that exists.
 #[track_caller]
 pub(crate) fn assert_names_a_guide(line: &str) {
-    assert!(!line.contains('`') && !line.contains("ignore"), "{line}");
+    assert!(!line.contains("ignore"), "{line}");
     let (file, anchor) = line.split_once("see the guide ").and_then(|(_, guide)| guide.split_once('#')).expect(line);
     let guide = fs::read_to_string(FilePath::new(env!("CARGO_MANIFEST_DIR")).join(file)).expect(line);
     let mut headings = guide.lines().filter_map(|line| line.strip_prefix("## "));
@@ -83,7 +85,7 @@ async fn each_cookie_that_causes_bypasses_has_a_line_with_its_count() {
 #[tokio::test(start_paused = true)]
 async fn header_that_causes_bypasses_is_named() {
     for (name, value, guide) in [
-        ("l5d-client-id", "s3cret", "keys.md"),
+        ("x-arr-clientcert", "s3cret", "keys.md"),
         ("x-original-url", "/s3cret", "keys.md"),
         ("cache-control", "no-store", "keys.md"),
         ("cache-control", "no-cache", "keys.md"),
@@ -142,10 +144,26 @@ async fn response_header_that_forbids_sharing_is_named() {
 /// Fails if misses pass in silence because no header explains them, or if a parameter is blamed for the misses of a crawler.
 #[tokio::test(start_paused = true)]
 async fn other_misses_are_counted_without_a_warning() {
-    let counted: &[&[&str]] = &[&["INFO", "reads reached the handler", "observability.md"]];
-    let with_writes = |number| if number % 2 == 0 { request("POST", "/views", &[], "") } else { get("/pages/1?a=1") };
-    assert_lines(|layer| layer.invalidation(Invalidation::new().everything()), with_writes, counted).await;
+    let counted: &[&[&str]] = &[&["INFO", "reads reached the handler; see", "observability.md"]];
     assert_lines(|layer| layer, |number| get(&format!("/pages/{number}?lang={number}")), counted).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_empties_the_cache_most_often_is_named() {
+    let traffic = |number: usize| match number % 8 {
+        0 => request("POST", "/orders", &[], ""),
+        2 | 4 | 6 => request("POST", "/views", &[], ""),
+        _ => get("/pages/1?a=1"),
+    };
+    let line: &[&[&str]] = &[&["INFO", "reads reached the handler", "\"POST /views\" emptied the cache most often"]];
+    assert_lines(|layer| layer, traffic, line).await;
+    assert_lines(|layer| layer.invalidation(Invalidation::new().everything()), traffic, line).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_above_max_body_are_named() {
+    let small = |layer: SingleflightLayer| layer.limits(Limits::new().max_body(4));
+    assert_lines(small, |_| get("/pages/a-long-page"), &[&["INFO", "reads reached the handler", "max_body"]]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -169,8 +187,8 @@ async fn cause_that_begins_later_is_named() {
     let log = Log::install();
     let app = site(SingleflightLayer::new(Memory::new(), "shop").ttl(secs(600)));
     for number in 0..7000 {
-        send(&app, if number < 500 { get("/") } else { get_with("/", "l5d-client-id", "web") }).await;
+        send(&app, if number < 500 { get("/") } else { get_with("/", "x-arr-clientcert", "web") }).await;
         sleep(millis(50)).await;
     }
-    log.assert(&[&["INFO", "l5d-client-id"], &["WARN", "saves little", "l5d-client-id"]]);
+    log.assert(&[&["INFO", "x-arr-clientcert"], &["WARN", "saves little", "x-arr-clientcert"]]);
 }

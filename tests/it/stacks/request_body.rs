@@ -64,6 +64,8 @@ async fn shadow_mode_observes_reads_behind_a_wrapper() {
         for server in ["a", "b"] {
             text(send(&app, request("GET", "/", &[("x-forwarded-server", server)], "")).await).await;
         }
+        // A prediction ends in the background.
+        sleep(secs(1)).await;
         log.assert(&[&["x-forwarded-server"]]);
     }
 }
