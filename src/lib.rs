@@ -55,7 +55,7 @@
 //!
 //! - `redis` (default): [`backend::Redis`].
 //! - `json` (default): [`Group::new`] with values that implement `serde::Serialize`, and [`BodyKey::json`].
-//! - `axum` (default): support for `Router::nest` of axum 0.8, and `Option<Outcome>` as an extractor.
+//! - `axum` (default): support for `Router::nest` and `ConnectInfo` of axum 0.8, and `Option<Outcome>` as an extractor.
 //! - `tracing` (default): logs why work was not saved, and adds spans for requests that lead or wait.
 //! - `idempotency`: [`IdempotencyLayer`].
 //! - `graphql`: [`BodyKey::graphql`].

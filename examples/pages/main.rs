@@ -37,8 +37,8 @@ async fn main() -> Result<(), BoxError> {
     // The header `Cache-Status` shows if a page was cached.
     let pages = pages.ttl(Duration::from_secs(60)).cache_status(true);
 
-    // The handlers of these pages read no cookies and check no permission, so all users share them. Otherwise, use a `Group`.
-    let public = pages.clone().identity(Identity::new().ignore_header("cookie"));
+    // These pages are the same for everyone, so their handlers receive no cookies, and all users share them.
+    let public = pages.clone().public(true);
     // A successful PUT invalidates the page of the article. The front page lists the article, so it changes too.
     let public = public.invalidation(Invalidation::new().also(|_| ["/"]));
     // Each user has a separate page. With real sessions, verify the cookie outside the layer, and partition by the user.

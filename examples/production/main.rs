@@ -90,14 +90,13 @@ pub fn cached(
         Ok(next.run(request).await)
     });
 
-    // These pages are the same for everyone and their handlers check no permission, so signed-in users share them.
-    let shared = singleflight.clone().identity(Identity::new().ignore_header("cookie"));
-    // A tuple lists its layers from the outside in.
-    let public = public.layer((shared.clone(), handler_timeout.clone()));
+    // A tuple lists its layers from the outside in. These pages are the same for everyone, so signed-in users share them too.
+    let public = public.layer((singleflight.clone().public(true), handler_timeout.clone()));
     // Here, reads with a cookie bypass the cache. Writes still invalidate the public pages.
     let personal = personal.layer((singleflight.clone(), handler_timeout.clone()));
     // All staff share these pages, after their login.
-    let staff = staff.route_layer((require_staff, shared.key(|key| key.part("staff")), handler_timeout));
+    let for_staff = singleflight.clone().identity(Identity::new().ignore_header("cookie")).key(|key| key.part("staff"));
+    let staff = staff.route_layer((require_staff, for_staff, handler_timeout));
     (public.merge(personal).merge(staff).layer(client_timeout), singleflight.handle())
 }
 

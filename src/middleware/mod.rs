@@ -12,7 +12,8 @@
 //!
 //! `GET` and `HEAD` requests with equal [keys](RequestKey) share a response. These requests bypass the layer:
 //!
-//! - requests that identify a user, for example with `Authorization` or `Cookie` (see [`Identity`]);
+//! - requests that identify a user, for example with `Authorization` or `Cookie` (see [`Identity`]), unless the layer is
+//!   [public](SingleflightLayer::public);
 //! - requests with an extension that the layer [does not know](SingleflightLayer::ignore_extensions), such as a session;
 //! - [health checks and scrapes](crate::docs::keys#health-checks), which each replica answers itself;
 //! - requests with a body, unless a [`BodyKey`] is set;

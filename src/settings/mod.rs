@@ -34,8 +34,8 @@
 //! mode = "shadow"
 //! ttl = "1m 30s"
 //! max_executions = { name = "postgres", executions = 20 }
-//! key = { ignore_query = ["utm_*"], ignore_forwarded = ["x-forwarded-server"] }
-//! identity = { ignore_cookies = ["_ga", "_ga_*"], ignore_headers = ["l5d-client-id"] }
+//! key = { ignore_query = ["utm_*"], ignore_headers = ["accept-language"] }
+//! identity = { ignore_cookies = ["_ga", "_ga_*"] }
 //! limits = { wait_timeout = "2s" }
 //! ```
 //!

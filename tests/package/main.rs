@@ -5,8 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use futures_util::future::join_all;
 use rustix::process::{Pid, Signal, kill_process};
-use support::{Server, example::without_package, matrix::is_whole_matrix, until};
+use support::{Server, example::without_package, matrix::is_whole_matrix, platforms, until};
 use tokio::process::Child;
 
 #[tokio::test]
@@ -36,20 +37,39 @@ fn outside(subcommand: &str) -> String {
     String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
 }
 
-/// Waits until both replicas have answered a request for a new product with one query. They connect to Redis in the background, and
-/// each queries for itself until then.
+/// Waits until both replicas have answered a burst of different visitors with one query, for a public page behind each of three
+/// platforms, and for a personal one. They connect to Redis in the background, and each queries for itself until then.
 async fn assert_replicas_share(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let redis = Server::start_with(&[]);
     let first = Replica::start(program, &redis, directory.path().join("first")).await;
     let second = Replica::start(program, &redis, directory.path().join("second")).await;
+    let replicas = [&first, &second];
+    let queries = |id| (first.output() + &second.output()).matches(&format!("querying product {id}\n")).count();
+    let client = reqwest::Client::new();
 
     let mut id = 0;
+    let chosen: Vec<_> =
+        platforms::all().into_iter().filter(|it| ["Heroku", "Render", "Vercel"].contains(&it.name)).collect();
+    assert_eq!(chosen.len(), 3);
+    for platform in chosen {
+        until(1, async || {
+            id += 1;
+            let path = format!("/products/{id}");
+            let visit = |number| replicas[number % 2].get(&client, &path, platform.any_visitor(&path, number));
+            assert_eq!(join_all((0..100).map(visit)).await, vec![format!("product {id}\n"); 100]);
+            queries(id)
+        })
+        .await;
+    }
+
     until(1, async || {
         id += 1;
-        let pages = tokio::join!(first.product(id), second.product(id));
-        assert_eq!(pages, (format!("product {id}\n"), format!("product {id}\n")));
-        (first.output() + &second.output()).matches(&format!("querying product {id}\n")).count()
+        let path = format!("/offers/{id}");
+        let visit = |number| replicas[number % 2].get(&client, &path, vec![("cookie".into(), format!("id={number}"))]);
+        let expected: Vec<_> = (0..10).map(|number| format!("for Some(\"id={number}\"): product {id}\n")).collect();
+        assert_eq!(join_all((0..10).map(visit)).await, expected);
+        queries(id)
     })
     .await;
 }
@@ -60,7 +80,8 @@ async fn is_registered_after_sigterm(program: &Path) -> bool {
     let redis = Server::start_with(&[]);
     let mut replica = Replica::start(program, &redis, directory.path().join("output")).await;
     let is_registered = async || redis.run::<bool>(&["EXISTS", "sf2:shop:{shop}:w"]).await;
-    reqwest::Client::new().put(replica.url(1)).send().await.unwrap();
+    let client = reqwest::Client::new();
+    client.put(replica.url("/products/1")).send().await.unwrap();
     until(true, is_registered).await;
 
     let terminate = async {
@@ -68,7 +89,7 @@ async fn is_registered_after_sigterm(program: &Path) -> bool {
         let pid = Pid::from_raw(replica.process.id().unwrap().try_into().unwrap());
         kill_process(pid.unwrap(), Signal::TERM).unwrap();
     };
-    assert_eq!(tokio::join!(replica.product(1), terminate).0, "product 1\n");
+    assert_eq!(tokio::join!(replica.get(&client, "/products/1", Vec::new()), terminate).0, "product 1\n");
     assert!(replica.process.wait().await.unwrap().success());
     is_registered().await
 }
@@ -92,12 +113,14 @@ impl Replica {
         fs::read_to_string(&self.output).unwrap()
     }
 
-    fn url(&self, id: u64) -> String {
+    fn url(&self, path: &str) -> String {
         let output = self.output();
-        format!("{}/products/{id}", output.lines().next().unwrap().strip_prefix("listening on ").unwrap())
+        format!("{}{path}", output.lines().next().unwrap().strip_prefix("listening on ").unwrap())
     }
 
-    async fn product(&self, id: u64) -> String {
-        reqwest::get(self.url(id)).await.unwrap().text().await.unwrap()
+    async fn get(&self, client: &reqwest::Client, path: &str, headers: platforms::Headers) -> String {
+        let request =
+            headers.into_iter().fold(client.get(self.url(path)), |request, (name, value)| request.header(name, value));
+        request.send().await.unwrap().text().await.unwrap()
     }
 }

@@ -46,9 +46,9 @@ use crate::{middleware::strings::Strings, semantics::headers::header_name};
 /// `ETag`. The `ETag` of the 304 may lack the `W/` prefix (nginx) or the `-gzip` suffix (Apache) that compression has
 /// added. If it differs in any other way, the layer retries once without validators.
 ///
-/// The retry needs an empty request body, which the layer can construct for axum's `Body`, `Empty<Bytes>`,
-/// `Full<Bytes>`, `String`, and a `BoxBody` or `UnsyncBoxBody` with `BoxError` or `Infallible`. With another type, such
-/// as hyper's `Incoming`, the client receives the cached response, which is then evicted.
+/// The retry needs an empty request body, which the layer can construct for axum's `Body`, hyper's `Incoming`,
+/// `Empty<Bytes>`, `Full<Bytes>`, `String`, and a `BoxBody` or `UnsyncBoxBody` with `BoxError` or `Infallible`. With
+/// another type, the client receives the cached response, which is then evicted.
 ///
 /// # Differences from the RFCs
 ///
@@ -207,7 +207,8 @@ impl HttpCaching {
     /// Use this only if such a response is the same as the one a `GET` would return. It is cached even if another write or an
     /// invalidation happened while the `POST` was running.
     ///
-    /// A [streamed response](crate::docs::invalidation#writes-that-stream-their-response) is not cached.
+    /// A [streamed response](crate::docs::invalidation#writes-that-stream-their-response) is not cached. Neither is any in a
+    /// [public](crate::SingleflightLayer::public) layer, because the handler of a write sees the user.
     pub fn cache_post(self, cache_post: bool) -> Self {
         Self { caches_post: cache_post, ..self }
     }

@@ -26,7 +26,7 @@ use crate::semantics::headers::header_name;
 /// # async fn main() {
 /// let layer = SingleflightLayer::new(Memory::new(), "shop")
 ///     .ttl(Duration::from_secs(60))
-///     .key(|key| key.trust_vary()); // otherwise only requests with the headers of the warm-up would get its pages
+///     .public(true); // otherwise only requests with the headers of the warm-up would get its pages
 /// let app = Router::new().route("/products", get(async || "all products")).layer(layer);
 ///
 /// let failures = WarmUp::new(&app)
@@ -84,10 +84,10 @@ impl<S: Clone> WarmUp<S> {
 
     /// Adds a header to all requests. Default: none.
     ///
-    /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So give
-    /// the layer [`trust_vary`](super::RequestKey::trust_vary), provided that your responses list in `Vary` the headers that they
-    /// depend on. Then add the headers that your proxy uses to forward the scheme or host, and those that responses vary on, such
-    /// as `Accept-Language`.
+    /// A client gets a hit only if its request has the same [`RequestKey`](super::RequestKey) as the warm-up request. So make the
+    /// layer [`public`](super::SingleflightLayer::public), or give it [`trust_vary`](super::RequestKey::trust_vary) if your responses
+    /// list in `Vary` the headers that they depend on. Then add the headers that your proxy uses to forward the scheme, host or port,
+    /// and those that pages depend on, such as `Accept-Language`.
     ///
     /// # Panics
     ///

@@ -10,7 +10,7 @@ use tower_singleflight::{Identity, SingleflightLayer};
 #[derive(Clone)]
 pub struct User(pub String);
 
-/// No handler may check a permission, and those of `public` must read nothing about the user.
+/// The handlers of `personal` must check no permission, because a hit skips them.
 pub fn cached(
     layer: SingleflightLayer,
     public: Router,
@@ -22,12 +22,11 @@ pub fn cached(
         request.extensions_mut().insert(user);
         Ok::<_, StatusCode>(request)
     });
-    let for_everyone = Identity::unpartitioned().ignore_header("authorization");
     let per_user = Identity::new()
         .ignore_header("authorization") // tokens change, the user does not
         .partition_by(|request| request.extensions.get().map(|User(name)| name.clone()));
 
-    let public = public.layer(layer.clone().identity(for_everyone));
+    let public = public.layer(layer.clone().public(true));
     // A tuple lists its layers from the outside in.
     let personal = personal.route_layer((login, layer.identity(per_user).key(|key| key.part("login"))));
     public.merge(personal)
