@@ -17,16 +17,18 @@ pub(crate) fn lease(event: LeaseEvent) {
         LeaseEvent::TakenOver => ("taken_over", "another replica has stopped during its work: this one runs it again"),
         LeaseEvent::Superseded => ("superseded", "a key was invalidated while its work ran: the result is not stored"),
         LeaseEvent::Hedged => ("hedged", "clients have given up on running work, which may hang: it runs once more"),
-        LeaseEvent::Poisoned => (
-            "poisoned",
-            "the work of a key has failed several times in a row, or its leaders have died, so replicas no longer share it: look for errors or crashes of the handler; an uncached 404 counts as a failure, so cache frequent ones with `share`",
-        ),
+        LeaseEvent::Poisoned => {
+            ("poisoned", "the work of a key has failed or died repeatedly: each replica runs its own")
+        }
     };
     Series::new("singleflight_leases_total", &[("event", label)]).counter().increment(1);
     if MESSAGES.is_new(label) {
         match event {
-            LeaseEvent::Lost | LeaseEvent::Poisoned => log!(WARN, "{message}"),
-            LeaseEvent::TakenOver | LeaseEvent::Superseded | LeaseEvent::Hedged => log!(DEBUG, "{message}"),
+            LeaseEvent::Lost => log!(WARN, "{message}"),
+            // An uncached 404 poisons its key too, so only the end of the work shows whether that deserves a warning.
+            LeaseEvent::TakenOver | LeaseEvent::Superseded | LeaseEvent::Hedged | LeaseEvent::Poisoned => {
+                log!(DEBUG, "{message}")
+            }
         }
     }
 }

@@ -191,10 +191,15 @@ impl Leader<'_> {
         let answered = result.as_ref().ok();
         answered.inspect(|response| diagnostics.on_execution(seen, CallResult::Answered(response.extensions())));
         let status = answered.map(Response::status);
+        let is_poisoned = start.uncoordinated == Some(Uncoordinated::Poisoned);
 
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
         note_unshared(self.context, self.key, &result, status);
+        // A missing page poisons its key too, but is ordinary.
+        if is_poisoned && matches!(result, WorkResult::Failed(_)) && !status.is_some_and(|it| it.is_client_error()) {
+            diagnostics.on_execution(seen, CallResult::KeepsFailing);
+        }
         // After any other status, the result may be a response of an earlier execution.
         if let WorkResult::Value { value, fresh, stale, .. } = &result
             && !fresh.saturating_add(*stale).is_zero()

@@ -58,6 +58,8 @@ pub(crate) enum CallResult<'a> {
     Stored { tags: &'a [Tag], used: &'a UsedTags },
     /// Its response is not stored, because its body is too long or too slow.
     TooLarge,
+    /// It has failed, as have so many before it that replicas no longer wait for each other.
+    KeepsFailing,
     /// Shadow mode has found how the request with this response would be answered in the mode "on".
     Predicted(Outcome, &'a response::Parts),
 }

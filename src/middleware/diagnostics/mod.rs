@@ -150,7 +150,11 @@ impl<'a> Diagnostics<'a> {
                 self.state.named.savings.note_large_body();
                 responses::name_large_body(self.layer, &route.name());
             }
-            (CallResult::Answered(_) | CallResult::Stored { .. } | CallResult::TooLarge, _) => {}
+            (CallResult::KeepsFailing, Some(route)) => responses::name_failures(self.layer, route),
+            (
+                CallResult::Answered(_) | CallResult::Stored { .. } | CallResult::TooLarge | CallResult::KeepsFailing,
+                _,
+            ) => {}
             (CallResult::Predicted(outcome, response), _) => {
                 if let Some(sample) = &seen.sample {
                     self.state.named.savings.count(self.layer, sample, outcome, response);

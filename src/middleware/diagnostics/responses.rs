@@ -1,10 +1,10 @@
-//! Names what keeps responses out of the cache: an unknown extension, or a body above the limit.
+//! Names what keeps responses out of the cache: an unknown extension, a body above the limit, or repeated failures.
 
 use http::response::Parts;
 
 use super::inspection::{EXTENSION_GUIDE, InspectedLayer, Inspections};
 use crate::{
-    middleware::{extensions::ARE_NAMES_READABLE, response::caching::refusal},
+    middleware::{extensions::ARE_NAMES_READABLE, request::route_name::KeptRoute, response::caching::refusal},
     monitor::log_due,
 };
 
@@ -45,5 +45,14 @@ pub(super) fn name_large_body(layer: InspectedLayer<'_>, route: &str) {
          ({} bytes) or `body_timeout` ({:?}): raise that limit if the route serves pages",
         limits.max_body,
         limits.body_timeout
+    );
+}
+
+pub(super) fn name_failures(layer: InspectedLayer<'_>, route: &KeptRoute) {
+    log_due!(
+        WARN EACH_INCIDENT, layer.warnings, "keeps failing";
+        "a page of the route {:?} has failed several times in a row in the layer {layer:?}, so replicas no longer share it: look for \
+         errors of its handler",
+        route.name()
     );
 }

@@ -56,13 +56,20 @@ async fn missing_page_is_shared_until_it_expires_or_is_written() {
     assert_eq!(outcome(&send(&apps[0], get(URI)).await), Outcome::Led);
 }
 
+/// Fails if a missing page is reported as a fault, or if a broken one is not.
 #[tokio::test(start_paused = true)]
-async fn bursts_on_a_missing_page_log_nothing() {
+async fn only_bursts_on_a_broken_page_are_logged() {
     let log = Log::install();
-    let apps = fleet(|layer| layer.ttl(secs(60)), &Calls::default(), |_, _| StatusCode::NOT_FOUND);
-    for _ in 0..4 {
-        let responses = send_all((0..100).map(|number| (apps[number % 2].clone(), get(URI)))).await;
-        assert!(responses.iter().all(|response| response.status() == StatusCode::NOT_FOUND && !is_hit(response)));
+    let broken = ["WARN", "route \"/report\" has failed several times in a row in the layer \"test\""];
+    for (status, is_broken) in [(404, false), (410, false), (500, true)] {
+        let status = StatusCode::from_u16(status).unwrap();
+        let apps = fleet(|layer| layer.ttl(secs(60)), &Calls::default(), move |_, _| status);
+        for _ in 0..4 {
+            let responses = send_all((0..100).map(|number| (apps[number % 2].clone(), get(URI)))).await;
+            assert!(responses.iter().all(|response| response.status() == status && !is_hit(response)));
+        }
+        let lines = log.take();
+        assert_eq!(!lines.is_empty(), is_broken, "{lines:#?}");
+        assert!(lines.iter().all(|line| broken.iter().all(|part| line.contains(part))), "{lines:#?}");
     }
-    log.assert(&[]);
 }
