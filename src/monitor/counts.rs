@@ -27,7 +27,7 @@ pub(crate) fn lease(event: LeaseEvent) {
             LeaseEvent::Lost => log!(WARN, "{message}"),
             // An uncached 404 poisons its key too, so only the end of the work shows whether that deserves a warning.
             LeaseEvent::TakenOver | LeaseEvent::Superseded | LeaseEvent::Hedged | LeaseEvent::Poisoned => {
-                log!(DEBUG, "{message}")
+                log!(DEBUG, "{message}");
             }
         }
     }

@@ -22,7 +22,12 @@ pub const FIELDS: &[Break] = &[];
 pub const FILES: &[Break] = &[];
 
 /// The defaults that could give a client another one's response or an outdated one, or change what a write does.
-pub const DEFAULTS: &[Break] = &[];
+pub const DEFAULTS: &[Break] = &[
+    allow("a call over a Unix socket bypasses", &["UdsConnectInfo", "ignore_extensions"]),
+    allow("a response with the end of its redirects is not shared", &["RequestUri", "ignore_extensions"]),
+    allow("four paths are probes on every host", &["/healthz", "no longer cached"]),
+    allow("workloads and a platform's cookies no longer bypass", &["workload identity", "key.bypass()"]),
+];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {
     [ITEMS, FIELDS, FILES, DEFAULTS].into_iter().flatten()

@@ -22,7 +22,7 @@ async fn readme_example_runs_from_the_package() {
 #[tokio::test]
 async fn readme_example_finds_the_crate_at_a_git_url() {
     let dependency = outside("git-tree");
-    assert!(dependency.starts_with("tower-singleflight v0.2.") && dependency.contains("(file://"), "{dependency}");
+    assert!(dependency.starts_with("tower-singleflight v0.3.") && dependency.contains("(file://"), "{dependency}");
 
     if is_whole_matrix() {
         assert_replicas_share(outside("git").as_ref()).await;

@@ -27,7 +27,7 @@ enum Backend {
 
 /// The scenarios of `requests.rs`, each with its number of requests. The start of Redis varies by some 100 000 instructions, so a
 /// scenario that costs it little needs many.
-const SCENARIOS: [(Backend, &str, usize); 23] = [
+const SCENARIOS: [(Backend, &str, usize); 25] = [
     (Backend::Memory, "hit", 2048),
     (Backend::Memory, "hit, http_caching", 2048),
     (Backend::Memory, "hit, tags", 2048),
@@ -39,6 +39,8 @@ const SCENARIOS: [(Backend, &str, usize); 23] = [
     (Backend::Memory, "miss, browser", 2048),
     (Backend::Memory, "hit, browser and proxy", 2048),
     (Backend::Memory, "miss, browser and proxy", 2048),
+    (Backend::Memory, "hit, browser, public", 2048),
+    (Backend::Memory, "miss, browser, public", 2048),
     (Backend::Memory, "hit, run", 2048),
     (Backend::Memory, "hit, run_borrowed", 2048),
     (Backend::Redis, "hit", 16_384),

@@ -67,15 +67,19 @@ const PROXY: [Line; 3] =
 
 type Body = Empty<Bytes>;
 
-/// Stands in for the setting in a commit that lacks it.
-#[allow(dead_code, reason = "the layer's own method takes precedence")]
-trait Verify: Sized {
+/// Stands in for the settings in a commit that lacks them.
+#[allow(dead_code, reason = "the layer's own methods take precedence")]
+trait Settings: Sized {
     fn verify(self, _share: f64) -> Self {
+        self
+    }
+
+    fn public(self, _is_public: bool) -> Self {
         self
     }
 }
 
-impl Verify for SingleflightLayer {}
+impl Settings for SingleflightLayer {}
 
 type Loaded = Result<u64, Infallible>;
 
@@ -136,6 +140,10 @@ async fn run(scenario: &str, requests: usize, url: Option<&String>) {
     let (layer, scenario) = match scenario.strip_suffix(", verify") {
         // The share is so small that no hit is sampled.
         Some(scenario) => (layer.verify(1e-9), scenario),
+        None => (layer, scenario),
+    };
+    let (layer, scenario) = match scenario.strip_suffix(", public") {
+        Some(scenario) => (layer.public(true), scenario),
         None => (layer, scenario),
     };
     let (headers, scenario) = match scenario.rsplit_once(", ") {
