@@ -84,11 +84,13 @@ pub(crate) async fn answer_public<'a>(
         && let Some(spare) = miss.spare.take()
     {
         let status = response.status();
+        let sets_cookie = status.is_success() && response.headers().contains_key(SET_COOKIE);
+        let sign = if sets_cookie { NotPublic::SetsCookie } else { NotPublic::Discarded(status) };
         // It may hold the only connection or permit of the inner service.
         drop(response);
         context.engine.mark_uncacheable(&key, config.limits.uncacheable_ttl);
         miss.request = Some(spare);
-        return send_original(miss, &route, status).await;
+        return send_original(miss, &route, sign).await;
     }
 
     if response.status() == StatusCode::INTERNAL_SERVER_ERROR && removed.has_address() {
@@ -98,15 +100,16 @@ pub(crate) async fn answer_public<'a>(
     Ok(response)
 }
 
-/// Sends the request as its client has, after a response with the status `discarded`.
-async fn send_original(miss: &mut Miss<'_>, route: &KeptRoute, discarded: StatusCode) -> ReplyResult {
+/// Sends the request as its client has, after a response has shown that `sign`.
+async fn send_original(miss: &mut Miss<'_>, route: &KeptRoute, sign: NotPublic<'static>) -> ReplyResult {
     let receipt = Receipt::attach(&mut miss.head_mut().extensions);
     let response = bypass(miss, BypassReason::Uncacheable).await?;
 
     // A login in front of an inner layer is a correct setup, and from now on its requests stay whole. A repeated 400 is a bad request.
-    let is_bad_request = discarded == StatusCode::BAD_REQUEST && response.status() == discarded;
+    let is_bad_request =
+        matches!(sign, NotPublic::Discarded(StatusCode::BAD_REQUEST)) && response.status() == StatusCode::BAD_REQUEST;
     if !receipt.has_reached_inner_layer() && !is_bad_request {
-        miss.context.diagnostics().on_not_public(&|| route.clone(), NotPublic::Discarded(discarded));
+        miss.context.diagnostics().on_not_public(&|| route.clone(), sign);
     }
     Ok(response)
 }

@@ -104,7 +104,7 @@ pub(super) fn advise(layer: InspectedLayer<'_>, route: &str, causes: &[Cause]) -
 
     let guide = if offers_public && extensions.is_empty() { PUBLIC_GUIDE } else { causes[0].guide(layer) };
     format!(
-        "requests for the route {route:?} share no response in the layer {layer:?}: {}; see the guide {guide}",
+        "some requests for the route {route:?} share no response in the layer {layer:?}: {}; see the guide {guide}",
         parts.join("; ")
     )
 }

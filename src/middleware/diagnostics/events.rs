@@ -69,6 +69,8 @@ pub(crate) enum CallResult<'a> {
 pub(crate) enum NotPublic<'a> {
     /// Its response with this status was replaced by that of the original request.
     Discarded(StatusCode),
+    /// The same, for a response that has set a cookie.
+    SetsCookie,
     /// Its response varies on this header, which it has lost.
     Varies(&'a HeaderName),
     /// It has lost its address, and received a 500.

@@ -13,9 +13,15 @@ pub(super) fn name(layer: InspectedLayer<'_>, route: &str, sign: NotPublic<'_>) 
         NotPublic::Discarded(status) => log_due!(
             WARN ONCE, layer.warnings, "discarded", route;
             "the route {route:?} is not public: the layer {layer:?} has removed the credentials of a read, discarded its response \
-             (status {}) as a refusal, a redirect or a guest's own, and sent the original request too: {NOT_PUBLIC}, or move \
-             the middleware that sets cookies outside the layer; see the guide {PUBLIC_GUIDE}",
+             (status {}) as a refusal, a redirect or a guest's own, and sent the original request too: {NOT_PUBLIC}; see the \
+             guide {PUBLIC_GUIDE}",
             status.as_u16()
+        ),
+        NotPublic::SetsCookie => log_due!(
+            WARN ONCE, layer.warnings, "discarded", route;
+            "the route {route:?} is not public while it sets a cookie for guests, so the layer {layer:?} has discarded a response and sent \
+             the original request too: move the middleware that sets the cookie outside the layer, or {NOT_PUBLIC}; see the guide \
+             {PUBLIC_GUIDE}"
         ),
         NotPublic::Varies(header) => log_due!(
             WARN ONCE, layer.warnings, "varies", route;

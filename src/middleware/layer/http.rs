@@ -139,7 +139,7 @@ impl<M> SingleflightLayer<M> {
     /// shadow mode reports the pages that differ between visitors.
     ///
     /// **A page that merely looks different to signed-in users shows them the guest's version**, so give its route a clone with
-    /// `public(false)`. The layer notices only these cases, and the log names each route once:
+    /// `public(false)`. That includes a page which is a 404 for guests. The layer notices only these cases, and the log names each route once:
     ///
     /// - **A login.** If a read has lost credentials, and its response has the status 302, 303, 307, 400, 401 or 403, `Set-Cookie` or
     ///   `Cache-Control: private`, the layer discards that response and sends the original request, which shares nothing. For

@@ -70,7 +70,8 @@ async fn each_user_receives_their_own_page() {
 
         let guest = send(&app, visit(&[("accept-language", "de"), ("cookie", "AWSALB=1")])).await;
         assert_eq!((guest.status().as_u16(), calls.count()), (answer.0, 7));
-        log.assert(&[&["WARN", "route \"/report\" is not public", "public(false)"]]);
+        let cause = if answer.1.0 == "set-cookie" { "sets a cookie" } else { "removed the credentials" };
+        log.assert(&[&["WARN", "route \"/report\" is not public", cause, "public(false)"]]);
     }
 }
 
