@@ -55,8 +55,11 @@ const SCENARIOS: [(Backend, &str, usize); 25] = [
     (Backend::Redis, "miss, browser and proxy", 2048),
 ];
 
-/// The limits apply to lone requests, and so to all scenarios but this one.
+/// The limits apply to lone requests, and so not to this scenario.
 const CONCURRENT: &str = "64 hits on one key";
+
+/// A baseline without this setting uses its default key instead, so the ratio shows no regression and has no limit.
+const PUBLIC: &str = ", public";
 
 /// The requests of the first run, which the second one sends in addition to those that count.
 const WARM_UP: usize = 256;
@@ -90,7 +93,7 @@ fn main() -> ExitCode {
             if current > 0.0 || baseline > 0.0 {
                 print!("{}", compared(current, baseline));
             }
-            if scenario != CONCURRENT && current > limit * baseline {
+            if scenario != CONCURRENT && !scenario.ends_with(PUBLIC) && current > limit * baseline {
                 too_costly.push(format!("{name}: {column}, above {limit} times the baseline"));
             }
         }

@@ -6,6 +6,7 @@
 use std::{ptr, sync::Mutex};
 
 use http::{HeaderName, header::COOKIE, request::Parts};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     advice::{Cause, advise},
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     bounded::Table,
     engine::Recent,
-    key::Digest,
     middleware::{
         outcome::BypassReason,
         request::{
@@ -43,9 +43,10 @@ type LayerId = usize;
 
 #[derive(Default)]
 pub(super) struct Causes {
-    bypasses: Inspections,
+    /// An inspection derives a key, which costs several times as much as the rest of a bypass.
+    bypasses: Inspections<251>,
     misses: Inspections,
-    uris: Recent<(LayerId, Digest), Combinations, 512>,
+    uris: Recent<(LayerId, u64), Combinations, 512>,
     /// Clients can invent the routes that the application has not declared, so those share the row `None`.
     routes: Mutex<Table<(LayerId, Option<String>), Findings, 4096>>,
 }
@@ -106,12 +107,12 @@ impl Causes {
     ) -> Option<Suspect> {
         use BypassReason::{Extension, Identity, Override, UniqueHeader};
 
-        let is_due = match bypass {
-            None => self.misses.is_due(),
-            Some(Identity | Override | Extension | UniqueHeader) => self.bypasses.is_due(),
-            Some(_) => false,
+        let weight = match bypass {
+            None => self.misses.weight()?,
+            Some(Identity | Override | Extension | UniqueHeader) => self.bypasses.weight()?,
+            Some(_) => return None,
         };
-        if !is_due || layer.position.is_route_passed_on(head) {
+        if layer.position.is_route_passed_on(head) {
             return None;
         }
 
@@ -125,7 +126,11 @@ impl Causes {
 
         let (route, is_declared) = route_name(head, config.semantics);
         let suspect = Suspect { route: route.into(), is_declared, receipt: Receipt::default() };
-        lock(&self.routes).row(suspect.row(layer))?.add(causes, matches!(bypass, Some(Extension | UniqueHeader)));
+        lock(&self.routes).row(suspect.row(layer))?.add(
+            weight,
+            causes,
+            matches!(bypass, Some(Extension | UniqueHeader)),
+        );
         Some(suspect)
     }
 
@@ -136,7 +141,7 @@ impl Causes {
         headers.retain(|(name, _)| name.len() <= MAX_NAME && !is_fragment_header(name));
         headers.truncate(MAX_HEADERS);
 
-        let uri = (id(layer), key.uri.digest());
+        let uri = (id(layer), xxh3_64(key.uri.canonical()));
         let mut uris = self.uris.lock();
         let mut combinations = uris.remove(&uri).map(|(_, known)| known).unwrap_or_default();
         let splitting = combinations.add(headers);
@@ -192,8 +197,9 @@ impl Combinations {
 }
 
 impl Findings {
-    fn add(&mut self, causes: Vec<Cause>, is_warning: bool) {
-        self.requests += 1;
+    /// Adds the causes of a request that stands for `weight` requests.
+    fn add(&mut self, weight: u64, causes: Vec<Cause>, is_warning: bool) {
+        self.requests += weight;
         self.has_news |= is_warning && !self.is_warning;
         self.is_warning |= is_warning;
         for cause in causes {

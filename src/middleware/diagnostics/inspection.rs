@@ -54,9 +54,9 @@ impl fmt::Debug for InspectedLayer<'_> {
 
 /// Chooses the requests that are inspected for a cause.
 #[derive(Default)]
-pub(super) struct Inspections(AtomicU64);
+pub(super) struct Inspections<const ONE_IN: u64 = STRIDE>(AtomicU64);
 
-impl Inspections {
+impl<const ONE_IN: u64> Inspections<ONE_IN> {
     /// Counts a request, and returns whether to inspect it.
     pub(super) fn is_due(&self) -> bool {
         self.weight().is_some()
@@ -69,7 +69,7 @@ impl Inspections {
             return None;
         }
         let count = self.0.fetch_add(1, Ordering::Relaxed);
-        if count < FIRST { Some(1) } else { count.is_multiple_of(STRIDE).then_some(STRIDE) }
+        if count < FIRST { Some(1) } else { count.is_multiple_of(ONE_IN).then_some(ONE_IN) }
     }
 }
 

@@ -64,6 +64,8 @@ fn kept_line(
             is_fragment_header(text) || names_target(text) && !is_copy_of_target(head, text, line)
         }
         HeaderKind::Other if text == "last-event-id" => !is_ignored && !identity.covers(name, true),
+        // Half of a browser's headers begin like this, and are spared the searches below.
+        HeaderKind::Other if text.starts_with("sec-") => false,
         HeaderKind::Other => name == ORIGIN || platforms::role(text) == Some(Role::Id) || is_request_id(text),
     };
     is_kept.then(|| line.clone())
