@@ -116,7 +116,7 @@ async fn sessions_outside_the_layer_give_each_visitor_a_token() {
     let layer = layer().invalidation(Invalidation::new().route("/login", []));
     assert_eq!(log_in(shop().layer(layer).layer(sessions())).await, (VISITORS, VISITORS));
     let advice = "move its middleware inside the layer";
-    log.assert(&[&["`tower_cookies::Cookies`", advice], &["`tower_sessions_core::session::Session`", advice]]);
+    log.assert(&[&["`tower_cookies::Cookies`", "`tower_sessions_core::session::Session`", advice]]);
 
     assert_eq!(log_in(shop().layer(blind_to_sessions()).layer(sessions())).await, (1, 1));
 }
