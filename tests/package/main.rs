@@ -56,7 +56,7 @@ async fn assert_replicas_share(program: &Path) {
         until(1, async || {
             id += 1;
             let path = format!("/products/{id}");
-            let visit = |number| replicas[number % 2].get(&client, &path, platform.any_visitor(&path, number));
+            let visit = |number: usize| replicas[number % 2].get(&client, &path, platform.any_visitor(&path, number));
             assert_eq!(join_all((0..100).map(visit)).await, vec![format!("product {id}\n"); 100]);
             queries(id)
         })
@@ -66,7 +66,8 @@ async fn assert_replicas_share(program: &Path) {
     until(1, async || {
         id += 1;
         let path = format!("/offers/{id}");
-        let visit = |number| replicas[number % 2].get(&client, &path, vec![("cookie".into(), format!("id={number}"))]);
+        let visit =
+            |number: usize| replicas[number % 2].get(&client, &path, vec![("cookie".into(), format!("id={number}"))]);
         let expected: Vec<_> = (0..10).map(|number| format!("for Some(\"id={number}\"): product {id}\n")).collect();
         assert_eq!(join_all((0..10).map(visit)).await, expected);
         queries(id)
