@@ -1,21 +1,19 @@
 //! The README's example outside the checkout, built from the package. A git URL, which has the last commit, must find the crate too.
 
+mod hung_reads;
+
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
 };
 
 use futures_util::future::join_all;
-use rustix::process::{Pid, Signal, kill_process};
 use support::{Server, example::without_package, matrix::is_whole_matrix, platforms, until};
 use tokio::process::Child;
 
 #[tokio::test]
 async fn readme_example_runs_from_the_package() {
-    let program = outside("package");
-    assert_replicas_share(program.as_ref()).await;
-    // `drain` waits only half a second for its last probe, which a busy machine can miss.
-    until(false, async || is_registered_after_sigterm(program.as_ref()).await).await;
+    assert_replicas_share(outside("package").as_ref()).await;
 }
 
 /// The commit has the same sources as the package, so only the whole matrix compiles them again.
@@ -75,28 +73,9 @@ async fn assert_replicas_share(program: &Path) {
     .await;
 }
 
-/// Returns whether a replica that has written stays in the list of writers, so that others would purge. Fails if a request is cut off.
-async fn is_registered_after_sigterm(program: &Path) -> bool {
-    let directory = tempfile::tempdir().unwrap();
-    let redis = Server::start_with(&[]);
-    let mut replica = Replica::start(program, &redis, directory.path().join("output")).await;
-    let is_registered = async || redis.run::<bool>(&["EXISTS", "sf2:shop:{shop}:w"]).await;
-    let client = reqwest::Client::new();
-    client.put(replica.url("/products/1")).send().await.unwrap();
-    until(true, is_registered).await;
-
-    let terminate = async {
-        until(true, async || replica.output().contains("querying product 1")).await;
-        let pid = Pid::from_raw(replica.process.id().unwrap().try_into().unwrap());
-        kill_process(pid.unwrap(), Signal::TERM).unwrap();
-    };
-    assert_eq!(tokio::join!(replica.get(&client, "/products/1", Vec::new()), terminate).0, "product 1\n");
-    assert!(replica.process.wait().await.unwrap().success());
-    is_registered().await
-}
-
 struct Replica {
-    process: Child,
+    /// Dropping it kills the program.
+    _process: Child,
     output: PathBuf,
 }
 
@@ -105,7 +84,7 @@ impl Replica {
         let mut command = tokio::process::Command::new(program);
         command.arg("127.0.0.1:0").env("REDIS_URL", redis.url()).stdout(File::create(&output).unwrap());
 
-        let replica = Self { process: command.kill_on_drop(true).spawn().unwrap(), output };
+        let replica = Self { _process: command.kill_on_drop(true).spawn().unwrap(), output };
         until(true, async || replica.output().contains('\n')).await;
         replica
     }
