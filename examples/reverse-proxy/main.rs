@@ -76,6 +76,8 @@ async fn main() -> Result<(), BoxError> {
     let layer = SingleflightLayer::new(backend.clone(), NAME)
         .mode(flags.mode)
         .outgoing()
+        // No client waits for a refresh, and a response whose clients have left is still cached. `--upstream-timeout-ms` ends both.
+        .scope(|call| call)
         // On such a connection, a request without `Authorization` has a user as well.
         .key(|key| if key.head().extensions.get::<Dedicated>().is_some() { key.bypass() } else { key })
         // The client adds this to each response, and nothing reads it there.
