@@ -8,7 +8,7 @@
 //! use tower_singleflight::{Group, backend::Memory};
 //!
 //! let users: Group<String, u64> = Group::new(Memory::new(), "users").keyed().ttl(Duration::from_secs(30));
-//! let user = users.run_borrowed(7, || async { Ok::<_, Infallible>("Ada".to_owned()) }).await.unwrap();
+//! let user = users.run(7, || async { Ok::<_, Infallible>("Ada".to_owned()) }).await.unwrap();
 //! assert_eq!(user, "Ada");
 //! # }
 //! # #[cfg(not(feature = "json"))] fn main() {}
@@ -16,8 +16,8 @@
 //!
 //! | call | use |
 //! |---|---|
-//! | [`run_borrowed`](Group::run_borrowed) | Runs the work once for all callers of a key. With a [TTL](Group::ttl), later callers receive the cached value. |
-//! | [`run`](Group::run) | The same for work that owns its data, and continues when its caller leaves. |
+//! | [`run`](Group::run) | Runs the work once for all callers of a key, even if its caller leaves. With a [TTL](Group::ttl), later callers receive the cached value. |
+//! | [`run_borrowed`](Group::run_borrowed) | The same for work that borrows its data, and stops when its caller leaves. |
 //! | [`run_sharing_errors`](Group::run_sharing_errors) | Like `run`, and the waiting callers also receive the error of that execution. |
 //! | [`run_many`](Group::run_many) | Batch-loads the missing values for many IDs with one query. |
 //! | [`run_strict`](Group::run_strict) | Returns an error instead of running the work twice, for [jobs that run once](crate::docs::locks#a-nightly-job). |

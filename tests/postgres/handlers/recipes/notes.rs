@@ -36,12 +36,13 @@ pub(crate) fn router(pool: PgPool, redis: Redis) -> Router {
 async fn show(app: State<App>, user: Extension<UserId>, Path(id): Path<Uuid>) -> Result<String, StatusCode> {
     authorize(&app.pool, &user, id).await?; // runs for every request, and returns its connection
 
-    let note = app.notes.run_borrowed(id.as_bytes(), || load_note(&app.pool, id)).await?;
+    let pool = app.pool.clone();
+    let note = app.notes.run(id.as_bytes(), move || load_note(pool, id)).await?;
     note.ok_or(StatusCode::NOT_FOUND)
 }
 
-async fn load_note(pool: &PgPool, id: Uuid) -> Result<Option<String>, StatusCode> {
-    let select = query_scalar("SELECT text FROM notes WHERE id = $1").bind(id).fetch_optional(pool);
+async fn load_note(pool: PgPool, id: Uuid) -> Result<Option<String>, StatusCode> {
+    let select = query_scalar("SELECT text FROM notes WHERE id = $1").bind(id).fetch_optional(&pool);
     timeout(Duration::from_secs(5), select).await.map_err(internal)?.map_err(internal)
 }
 
