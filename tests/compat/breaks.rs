@@ -27,6 +27,7 @@ pub const DEFAULTS: &[Break] = &[
     allow("a response with the end of its redirects is not shared", &["RequestUri", "ignore_extensions"]),
     allow("four paths are probes on every host", &["/healthz", "no longer cached"]),
     allow("workloads and a platform's cookies no longer bypass", &["workload identity", "key.bypass()"]),
+    allow("a read whose clients have left is dropped", &[".scope(|call| call)", "abandoned reads", "early refreshes"]),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {
