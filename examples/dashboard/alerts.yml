@@ -76,7 +76,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the clients of the layer {{ $labels.layer }} leave before their response"
           description: >-
             They probably time out. Look for a slow or hung handler. Hung work keeps its permit of max_executions, so other misses
-            wait too: put a timeout inside the layer.
+            wait too: see "Timeouts" in docs/layers.md.
 
       # Also fires if so many requests are hits that the previous alert stays quiet, or if the layer answers with 503.
       - alert: SingleflightPermitsExhausted
@@ -89,7 +89,7 @@ groups:
           summary: "More than a fifth of the misses receive no permit of the limit {{ $labels.limit }}"
           description: >-
             Their clients time out or are refused, or their work starts beyond the limit. The log names the routes that hold the
-            permits. Put a timeout inside the layer if those hang, and raise max_executions if the database has idle CPU.
+            permits. Give those routes a timeout if they hang, and raise max_executions if the database has idle CPU.
 
       # The second part is for the successor of a crashed replica, which can receive the retry before its first scrape.
       - alert: SingleflightOutcomeUnknown

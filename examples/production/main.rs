@@ -74,7 +74,7 @@ pub fn cached(
         .verify(0.01)
         .cache_status(true);
 
-    // A shared read outlives its client, so it needs a timeout inside the layer.
+    // `stale_while_revalidate` refreshes pages in the background, where only a timeout inside the layer ends a hung read.
     let handler_timeout = from_fn(async |request: Request, next: Next| {
         if request.method().is_safe() {
             within(HANDLER_TIMEOUT, next.run(request)).await

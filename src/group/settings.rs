@@ -235,8 +235,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// After [`wait_timeout`](Self::wait_timeout), or if [`max_waiters`](Self::max_waiters) callers are already queued, the work
     /// starts despite the limit, except that [`run_strict`](Self::run_strict) returns an error. Work gives up its permit after
-    /// [`max_work`](Self::max_work) at the latest. See [Protecting the database](crate::docs::database#everything-is-cold) for
-    /// details.
+    /// [`max_work`](Self::max_work) at the latest. Work that is dropped keeps its permit for the group's usual time, because its query
+    /// runs on. See [Protecting the database](crate::docs::database#everything-is-cold) for details.
     ///
     /// # Panics
     ///

@@ -91,8 +91,8 @@ impl Limits {
     ///
     /// Set it above the time that your slowest handler takes, or that handler can run a second time.
     ///
-    /// The client whose request hangs keeps waiting for its own response, and the request keeps its permit of `max_executions`.
-    /// To end that request, add [a timeout inside the layer](crate::docs::layers#timeouts).
+    /// The client whose request hangs keeps waiting for its own response, and the request keeps its permit of `max_executions` until this
+    /// time. To end that request, add [a timeout](crate::docs::layers#timeouts).
     ///
     /// A background refresh is cancelled after this time or 60 s, whichever is longer.
     ///
@@ -249,11 +249,13 @@ impl Limits {
 
     /// Sets a fixed limit on the requests that keep running after all their clients have disconnected. Any more are cancelled.
     ///
-    /// By default, the limit adapts to the load: up to 256 such requests continue for up to 60 s, but when another cache miss
-    /// starts, all but four are cancelled. With a fixed limit they continue beside new misses, which can prolong an overload.
+    /// Reads do that only with [`scope`](super::SingleflightLayer::scope). By default, the limit then adapts to the load: up to 256 such
+    /// requests continue for up to 60 s, but when another cache miss starts, all but four are cancelled. With a fixed limit they continue
+    /// beside new misses, which can prolong an overload. A miss that holds a permit of
+    /// [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
     ///
-    /// Background refreshes are counted separately, with the same limit, so zero disables early and background refreshes. A miss
-    /// that holds a permit of [`max_executions`](super::SingleflightLayer::max_executions) continues in any case.
+    /// Refreshes are counted separately, with the same limit. Zero disables early and background refreshes, and the
+    /// [parking of slow pages](crate::docs::how_it_works#when-clients-leave).
     pub fn max_detached(mut self, calls: usize) -> Self {
         self.options.set_max_detached(calls);
         self

@@ -39,9 +39,10 @@ use crate::{backend::Backend, engine::MIN_LEASE_TTL, middleware::Strings};
 /// `"abc"` and `abc` are the same key. A retry may differ from the first request in its headers, and in the outer
 /// boundary of a multipart body. Responses are buffered with their trailers, so the layer does not suit event streams.
 ///
-/// The handler runs in its own task, with the request's `tracing` span. It has task-local values only if you set them inside this
-/// layer, or in the [`scope`](crate::SingleflightLayer::scope) of a `SingleflightLayer` outside. A timeout outside the layer does not
-/// cancel it. [`drain`](crate::docs::layers#graceful-shutdown) this layer's backend before the process exits, or the exit cuts off a
+/// The handler runs in its caller's task. If that caller leaves, or is not polled for 750 ms or a quarter of the lease, the handler
+/// continues in a task of its own, so a timeout outside the layer does not cancel it. There it keeps the request's `tracing` span, but has
+/// task-local values only if you set them inside this layer, or in the [`scope`](crate::SingleflightLayer::scope) of a `SingleflightLayer`
+/// outside. [`drain`](crate::docs::production#graceful-shutdown) this layer's backend before the process exits, or the exit cuts off a
 /// handler whose client has left.
 ///
 /// After rejecting an HTTP/1 request, the layer discards the rest of its body for up to 10 s, because the client would miss the error

@@ -62,7 +62,7 @@ use crate::{
 /// [When handlers authorize](crate::docs::getting_started#when-handlers-authorize).
 ///
 /// The layer enforces each deadline itself and hides `grpc-timeout` from the handler, because one impatient client
-/// would cancel everyone's work. The shared work therefore needs [its own timeout](crate::docs::layers#timeouts).
+/// would cancel everyone's work. The handler is dropped [once no call waits for it](crate::docs::how_it_works#when-clients-leave).
 ///
 /// For gRPC-Web, put tonic-web outside this layer, or browser calls bypass it:
 /// `Server::builder().accept_http1(true).layer(GrpcWebLayer::new()).layer(singleflight)`.
@@ -457,7 +457,7 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.limit_bypassed = limit_bypassed)
     }
 
-    /// Propagates task-local values into calls that outlive their request, like
+    /// Lets calls outlive their request, and propagates task-local values into them, like
     /// [`SingleflightLayer::scope`](crate::middleware::SingleflightLayer::scope). Default: none.
     pub fn scope<F>(self, scope: impl Fn(InnerCall) -> F + Send + Sync + 'static) -> Self
     where

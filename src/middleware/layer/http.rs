@@ -202,7 +202,8 @@ impl<M> SingleflightLayer<M> {
 
     /// Sets how long a response is still served after its TTL, while one replica refreshes it in the background. Default: 0.
     ///
-    /// A background refresh sees no task-local values, so set [`scope`](Self::scope) if a handler reads one.
+    /// A background refresh needs [a timeout inside the layer](crate::docs::layers#timeouts). It sees no task-local values, so set
+    /// [`scope`](Self::scope) if a handler reads one.
     ///
     /// Without a TTL, every response is stale from the start, and is served this way until the window ends.
     ///
@@ -210,7 +211,8 @@ impl<M> SingleflightLayer<M> {
     /// honours `Retry-After` for up to a minute. A `HEAD` or `Range` request that finds a stale response calls the handler
     /// without updating the cache, and receives the stale response if this call or a recent refresh has failed.
     ///
-    /// A response's own `stale-while-revalidate` overrides this window, and its `s-maxage` or `must-revalidate` disables it.
+    /// A response's own `stale-while-revalidate` overrides this window, and its `s-maxage` or `must-revalidate` disables it. Without
+    /// this setting, `scope` or [`outgoing`](Self::outgoing), the refresh that such a header asks for runs in the request that triggers it.
     #[doc(alias = "warmup_window")]
     pub fn stale_while_revalidate(self, window: Duration) -> Self {
         self.set(|config| config.cache.stale_while_revalidate = window)
@@ -442,8 +444,8 @@ impl<M> SingleflightLayer<M> {
     /// bypasses for guests too. Writes, uploads, upgrades and health checks take no permit. Of several layers on a path, the innermost one
     /// decides. See [Protecting the database](crate::docs::database#reads-that-bypass).
     ///
-    /// A read keeps its permit if its client leaves, and for up to `max_work` if it hangs. In a lasting overload,
-    /// misses and bypassing reads can each use at least a quarter of the permits. If you had reserved database capacity
+    /// A read whose client leaves keeps its permit for its route's usual time, and a hung read for up to `max_work`. In a lasting
+    /// overload, misses and bypassing reads can each use at least a quarter of the permits. If you had reserved database capacity
     /// for these reads, add it to the limit.
     ///
     /// ```
@@ -499,13 +501,15 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.cache_status = CacheStatus::new(&config.keys.layer).filter(|_| cache_status))
     }
 
-    /// Propagates context, such as a `task_local!` set by outer middleware, into inner service calls that outlive their request.
-    /// Default: none.
+    /// Lets calls of the inner service outlive their request, and propagates context into them, such as a `task_local!` set by outer
+    /// middleware. Default: none, so a read's handler [runs only inside a request](crate::docs::how_it_works#when-clients-leave).
     ///
-    /// The inner service normally runs within the leading request and sees its task-local values. It runs in a separate task
-    /// during a background refresh, and after the leading request has been dropped. With this setting, early refreshes
-    /// run in the background too. `scope` is called within each request that may lead, but the future it returns runs only if the
-    /// inner service does. That future must await the call.
+    /// With this setting, a read continues in a task after its client has left, and all refreshes run in the background, so the handler
+    /// needs [a timeout inside the layer](crate::docs::layers#timeouts). `.scope(|call| call)` does only that. The context also reaches
+    /// the [other work that runs in a task](crate::docs::layers#task-local-values).
+    ///
+    /// `scope` is called within each request that may lead, but the future it returns runs only if the inner service does. That future
+    /// must await the call.
     ///
     /// ```
     /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
@@ -525,7 +529,7 @@ impl<M> SingleflightLayer<M> {
     /// });
     /// ```
     ///
-    /// For a write, `scope` is called only when an `IdempotencyLayer` inside this layer starts its task.
+    /// For a write, `scope` is called only when an `IdempotencyLayer` inside this layer is about to run the handler.
     /// If it panics then, the write continues without the context. With `panic = "abort"`, it is not called for writes.
     ///
     /// Any value that the response depends on, such as a tenant, must also be part of the [key](Self::key).

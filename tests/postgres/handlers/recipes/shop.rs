@@ -38,7 +38,7 @@ pub async fn serve(
         .identity(identity)
         .ttl(Duration::from_secs(600));
 
-    // A shared read continues after its client's deadline, so the database must end a query that hangs.
+    // A deadline drops the handler but does not stop its query, so the database must end a query that hangs.
     let pool = PgPool::connect_lazy_with(database.options([("statement_timeout", "5s")]));
     let served = Server::builder()
         .layer(InterceptorLayer::new(authenticate))
