@@ -3,12 +3,12 @@
 //! | To | Read |
 //! |---|---|
 //! | add the layer to a service, and find out which tool fits | [`getting_started`] |
-//! | configure and deploy a site with logins | [`production`] |
+//! | configure, deploy and shut down a site with logins | [`production`] |
 //! | learn the terms, and what happens when something fails | [`how_it_works`] |
 //! | choose which requests share a response | [`keys`] |
 //! | cache responses, and serve stale ones | [`caching`] |
 //! | invalidate cached responses after a write | [`invalidation`] |
-//! | order middleware and timeouts, and shut down | [`layers`] |
+//! | order middleware and timeouts | [`layers`] |
 //! | coalesce database queries and other work | [`group`] |
 //! | take a lock, run a job once, or make a retried `POST` take effect once | [`locks`] |
 //! | coalesce gRPC calls and outgoing requests | [`grpc_and_clients`] |

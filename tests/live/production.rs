@@ -133,9 +133,9 @@ fn guide_opens_with_the_settings_of_the_example() {
 
 /// Fails if the guide shows another shutdown than these tests run. It leaves out only the line that prints the address.
 #[test]
-fn guide_to_layers_ends_with_the_shutdown_of_the_example() {
-    let last_block = include_str!("../../docs/layers.md").rsplit("```").nth(1).unwrap();
-    let (_, function) = last_block.split_once("\nasync fn serve(").expect("docs/layers.md ends with `serve`");
+fn guide_ends_with_the_shutdown_of_the_example() {
+    let last_block = include_str!("../../docs/production.md").rsplit("```").nth(1).unwrap();
+    let (_, function) = last_block.split_once("\nasync fn serve(").expect("docs/production.md ends with `serve`");
     let (_, body) = function.split_once('\n').unwrap();
     let lines = include_str!("../../examples/production/main.rs").split_inclusive('\n');
     let example: String = lines.filter(|line| !line.contains("println!")).collect();

@@ -94,7 +94,7 @@ impl Redis {
     /// Keeps further requests from joining the bodies that this replica is streaming, because it may exit before they end.
     ///
     /// Call it as soon as a graceful shutdown begins. Clients that read such a body already keep it, and everything else works as
-    /// before. See [graceful shutdown](crate::docs::layers#graceful-shutdown).
+    /// before. See [graceful shutdown](crate::docs::production#graceful-shutdown).
     pub fn begin_shutdown(&self) {
         self.0.process_state.begin_shutdown();
     }

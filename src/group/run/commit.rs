@@ -120,7 +120,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// **When it starts**, it already sends the invalidation, without waiting for the reply. That covers a process that dies after a commit
     /// of up to 5 s. With [`stale_if_error`](Self::stale_if_error), the value only expires at this point, so it outlasts a failed write.
-    /// If the process later exits without [`drain`](crate::docs::layers#graceful-shutdown), other replicas purge the whole cache once.
+    /// If the process later exits without [`drain`](crate::docs::production#graceful-shutdown), other replicas purge the whole cache once.
     ///
     /// **After `Ok`**, the value is deleted before this returns. New values are then cached only briefly for 5 s, or for
     /// [`settle`](Self::settle) if that is longer. On an [`expiring`](Self::expiring) clone, it is an ordinary soft purge instead.
