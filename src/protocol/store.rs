@@ -249,6 +249,11 @@ impl Slot {
         self.state.as_ref().and_then(|state| state.abandoned).is_some_and(|at| now.since(at) < RETRY_WITHIN)
     }
 
+    /// Returns whether another replica has followed the current flight. It may have stopped waiting since.
+    pub fn is_followed(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| !state.waiting.is_empty())
+    }
+
     /// Notes that a client has given up on the flight with this fence.
     pub fn give_up(&mut self, now: Instant, fence: Fence) {
         self.expire(now);
@@ -331,11 +336,15 @@ impl Slot {
             let notice = if reason == Reason::ERROR { Notice::ERROR } else { Notice::Retry };
             return ended.flat_map(|flight| flight.waiting).map(|inbox| (inbox, notice)).collect();
         }
-        // Work that has lost its clients is cancelled sooner or later, and its hedge goes on.
-        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.owner == owner && !leader.has_offered)
+        // One of two executions has lost its clients, and the other one goes on.
+        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.is_shared() && !leader.has_offered)
             && let (Hedge::Granted(hedger), Reason::Abandon) = (leader.hedge, reason)
-            && hedger != owner
         {
+            if hedger == owner {
+                // The leader may hang, so the next retry needs a hedge again.
+                leader.hedge = Hedge::Open;
+                return Notices::new();
+            }
             leader.owner = hedger;
             // The hedge may have died, or never have started. A running one renews the lease when it receives this notice.
             leader.deadline = leader.deadline.min(now.after(ABSENCE));

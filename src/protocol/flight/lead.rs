@@ -194,7 +194,8 @@ impl Flight {
         // Impatient callers would replace each runner that ends, and keep the others in this round for as long as requests arrive. After
         // a failure, the first of them may still succeed for all.
         let is_prolonged = leading.impatient > u8::from(!matches!(outcome, WorkOutcome::Uncacheable { .. }));
-        let has_left = outcome == WorkOutcome::Declined && self.timing.is_borrowed;
+        let is_unwanted = !self.callers.contains_key(&caller) && !leading.announced.by.contains(&caller);
+        let has_left = outcome == WorkOutcome::Declined && (self.timing.is_borrowed || is_unwanted);
         // Overdue or hedged work may never end. Nor may the hedge, and a retry could escape it only in another round.
         let is_last = has_offered
             || is_prolonged
@@ -218,6 +219,13 @@ impl Flight {
         }
         if has_stalled {
             self.end_for_hedge(now);
+        } else if let Ok(Lease { attempt, is_hedge: true, .. }) = lease
+            && outcome == WorkOutcome::Declined
+            && !has_left
+            && !has_offered
+        {
+            // The hedge of a batch has missed its query. An abort alone would keep the hung leader, and the next query would miss it too.
+            self.outputs.push_back(Output::KeepFollowers { attempt });
         }
         self.release_runners();
         let reason = match outcome {

@@ -262,6 +262,11 @@ impl Flight {
         matches!(self.phase, Phase::Leading(Leading { others: Others::Stale(_), .. }))
     }
 
+    /// Returns whether this caller has no answer yet. One whose work refreshes a record has that record.
+    pub fn is_waiting(&self, caller: CallerId) -> bool {
+        self.callers.contains_key(&caller)
+    }
+
     /// Returns whether the result of this caller's work is awaited.
     pub fn is_running(&self, caller: CallerId) -> bool {
         matches!(&self.phase, Phase::Leading(leading) if leading.runners.contains(&caller))

@@ -66,4 +66,6 @@ pub(super) enum Event {
     HedgeWon,
     /// The leader has stored its result beside such a hedge.
     HedgeLost,
+    /// Such a hedge was dropped, and the leader goes on.
+    HedgeLeft,
 }

@@ -23,7 +23,7 @@
 //! | I11 | a result older than an invalidation is stored, or reaches a caller that arrived after it. Where the store did not answer its flight in time: after the notice |
 //! | I12 | a caller that was confirmed for a flight of another replica does not receive its result after an invalidation has superseded it, although no message is late (`punctual`) |
 //! | I14 | work starts beside a job, or a job whose caller has left is cancelled before its time limit or outlives it |
-//! | hedge | a hedge starts although no caller has left, or for a strict caller; or a flight with one fence runs more than two executions |
+//! | hedge | a hedge starts although no caller has left, or for a strict caller; or a flight with one fence runs more than two executions at a time |
 //! | notices | an operation notifies other inboxes than those in the ledger |
 //! | once, value, strict | a caller is answered twice; a value has no work; a strict caller must run its work, or another caller is refused |
 //!

@@ -294,6 +294,16 @@ impl Visit<'_> {
             deliver(self.world, self.setup, notices, None);
             return Broken::unless(has_inherited, "hedge", "a hedge has lost its lease with the abandoned work");
         }
+        if reason == Reason::Abandon
+            && let Some(lease) = &mut self.world.ledger.lease
+            && lease.hedger.take().is_some()
+        {
+            let LedgerLease { owner, fence, .. } = *lease;
+            self.world.ledger.hedged.remove(&fence);
+            self.trail.saw(Event::HedgeLeft);
+            let is_kept = self.world.slot.leader() == Some((owner, fence)) && notices.is_empty();
+            return Broken::unless(is_kept, "hedge", "a leader has lost its lease with the abandoned hedge");
+        }
         if self.mutated(Mutation::AbortIsSilent) {
             notices.clear();
         }

@@ -39,9 +39,15 @@ if not holds_lease or tonumber(fence) <= epoch then
   return NOT_LEADER
 end
 
--- Work that has lost its clients is eventually cancelled. Its hedge then continues as the leader.
-local leaves_hedge_behind = reason == 'abandon' and hedge_owner and hedge_owner ~= owner
-if leaves_hedge_behind and redis.call('HGET', state_key, STREAM_HEAD) == false then
+-- One of two executions has lost its clients, and the other one goes on.
+local leaves_other_behind = reason == 'abandon' and hedge_owner and hedge_owner ~= leader
+if leaves_other_behind and redis.call('HGET', state_key, STREAM_HEAD) == false then
+  if hedge_owner == owner then
+    -- The leader may hang, so the next retry needs a hedge again.
+    redis.call('HSET', state_key, HEDGE, fence)
+    return ABORTED
+  end
+
   -- The hedge may have died, or never have started. If it runs, it renews the lease when it receives this notice.
   local deadline = math.min(tonumber(redis.call('HGET', state_key, DEADLINE)), server_time() + ABSENCE)
   redis.call('HSET', state_key, OWNER, hedge_owner, DEADLINE, digits(deadline))
