@@ -102,6 +102,11 @@ pub trait Extras: Send + Sync + 'static {
         Box::pin(ready(Ok(None)))
     }
 
+    /// Returns whether another replica has followed the current flight of `key`.
+    fn is_followed<'a>(&'a self, key: &'a Key) -> Reply<'a, bool> {
+        Box::pin(ready(Ok(false)))
+    }
+
     /// Notes that a client has given up on the flight with this fence, so that a retry on another replica can start its hedge.
     fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, ()> {
         Box::pin(ready(Ok(())))

@@ -323,6 +323,10 @@ impl Extras for Memory {
         })
     }
 
+    fn is_followed<'a>(&'a self, key: &'a Key) -> extras::Reply<'a, bool> {
+        Box::pin(ready(Ok(self.store().entries.get(key).is_some_and(|entry| entry.slot.is_followed()))))
+    }
+
     fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> extras::Reply<'a, ()> {
         let mut store = self.store();
         let now = store.now();

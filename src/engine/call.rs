@@ -78,8 +78,10 @@ pub(crate) struct Call {
     pub(crate) is_retry: bool,
     /// Notified when work on another replica that the caller waits for has ended with an error.
     pub(crate) failed_elsewhere: Option<Arc<Notify>>,
-    /// Set if an early refresh runs within this caller, and not in a task.
+    /// Set if a refresh runs within this caller, and not in a task.
     pub(crate) own_refresh: Option<OwnRefresh>,
+    /// Only requests poll its work before the head of the response. The work is dropped if none of them waits for it.
+    pub(crate) stays_in_requests: bool,
 }
 
 impl Call {

@@ -13,7 +13,6 @@ use std::{
 
 use pin_project::pin_project;
 use tokio::{
-    sync::Notify,
     task::JoinHandle,
     time::{Instant, sleep},
 };
@@ -21,9 +20,10 @@ use tokio::{
 use super::{
     answer::{Answer, Panic, SharedError, Source, WorkResult},
     budget::Budget,
-    in_caller::{InCaller, TaskResult},
+    in_caller::{HeadSignal, Stopped},
     local_flight::LocalFlight,
     permit_slot::FlightPermit,
+    relay::Relay,
     waiter::Waiter,
     window::Window,
 };
@@ -32,6 +32,8 @@ use crate::{
     monitor::WorkTrace,
     protocol::flight::{CallerId, Uncoordinated, WorkOutcome},
 };
+
+pub(super) type TaskResult<T> = Result<WorkResult<T>, Stopped>;
 
 /// Work that runs.
 pub(super) struct Execution<T> {
@@ -48,8 +50,8 @@ pub(super) struct Execution<T> {
     pub(super) uncoordinated: Option<Uncoordinated>,
     /// How current its result is for the cache for outages, if there is one.
     pub(super) marks: Option<Box<Marks>>,
-    /// Notified when the work has answered its caller, which may still use it.
-    pub(super) announces: Arc<Notify>,
+    /// Set when the work has answered its caller, which may still use it.
+    pub(super) head: Arc<HeadSignal>,
     pub(super) permit: Option<FlightPermit>,
     /// Its caller has received another result, and falls back to this execution if it cannot use that result.
     pub(super) may_be_awaited: bool,
@@ -77,7 +79,7 @@ pub(super) struct Ended<T> {
 }
 
 impl<T: Send + 'static> Execution<T> {
-    /// Returns whether `max_executions` bounds this work. Cancelling it would then return its permit while its query runs on.
+    /// Returns whether `max_executions` bounds this work. Cancelling it would then free no permit, because its query runs on.
     pub(super) fn has_permit(&self) -> bool {
         self.permit.as_ref().is_some_and(FlightPermit::is_bounded)
     }
@@ -91,6 +93,9 @@ impl<T: Send + 'static> Execution<T> {
         max_detached: usize,
         limit: Duration,
     ) {
+        if let Running::InCaller(relay) = &self.task {
+            relay.work.release();
+        }
         tokio::spawn(async move {
             if let Some(mut waiter) = waiter {
                 let uncoordinated = self.uncoordinated;
@@ -104,7 +109,7 @@ impl<T: Send + 'static> Execution<T> {
                         };
                         return waiter.answer.send(answer);
                     }
-                    () = self.announces.notified() => return waiter.answer.send(Answer::Running(uncoordinated)),
+                    () = self.head.notify.notified() => return waiter.answer.send(Answer::Running(uncoordinated)),
                     () = waiter.answer.closed() => {}
                 }
             }
@@ -112,7 +117,7 @@ impl<T: Send + 'static> Execution<T> {
                 detached.take(if self.may_be_awaited || self.has_permit() { usize::MAX } else { max_detached });
             tokio::select! {
                 biased;
-                () = self.announces.notified() => {}
+                () = self.head.notify.notified() => {}
                 _ = &mut self.task => {}
                 () = sleep(reservation.as_ref().map_or(Duration::ZERO, |_| limit)) => self.task.abort(),
             }
@@ -156,10 +161,11 @@ impl<T: Send + 'static> Execution<T> {
                 WorkOutcome::ForWaiters
             }
             Ok(WorkResult::Uncacheable { ttl, evicts }) => WorkOutcome::Uncacheable { ttl, evicts },
-            Ok(WorkResult::Streamed | WorkResult::Declined) => WorkOutcome::Declined,
+            Ok(WorkResult::Streamed | WorkResult::Declined) | Err(Stopped::Unpolled) => WorkOutcome::Declined,
             Ok(WorkResult::Delegated) => WorkOutcome::Delegated,
-            Err(panic) => {
-                ended.panic = panic;
+            Err(Stopped::Cancelled) => WorkOutcome::Failed { shareable: false },
+            Err(Stopped::Panicked(panic)) => {
+                ended.panic = Some(panic);
                 WorkOutcome::Failed { shareable: false }
             }
         };
@@ -193,7 +199,7 @@ impl WorkHistory {
 /// Where work runs, unless it has ended in its first poll.
 pub(super) enum Running<T> {
     Task(JoinHandle<WorkResult<T>>),
-    InCaller(InCaller<T>),
+    InCaller(Relay<T>),
     Ended(Option<Result<WorkResult<T>, Panic>>),
 }
 
@@ -231,7 +237,7 @@ impl<T> Running<T> {
     pub(super) fn abort(&self) {
         match self {
             Self::Task(task) => task.abort(),
-            Self::InCaller(work) => work.abort(),
+            Self::InCaller(relay) => relay.work.abort(),
             Self::Ended(_) => {}
         }
     }
@@ -244,9 +250,10 @@ impl<T> Future for Running<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match self.get_mut() {
-            Self::Task(task) => ready!(Pin::new(task).poll(cx)).map_err(|error| error.try_into_panic().ok()),
-            Self::InCaller(work) => ready!(work.poll(cx)),
-            Self::Ended(result) => result.take().expect("work is not polled after its end").map_err(Some),
+            Self::Task(task) => ready!(Pin::new(task).poll(cx))
+                .map_err(|error| error.try_into_panic().map_or(Stopped::Cancelled, Stopped::Panicked)),
+            Self::InCaller(relay) => ready!(relay.work.poll(cx)),
+            Self::Ended(result) => result.take().expect("work is not polled after its end").map_err(Stopped::Panicked),
         })
     }
 }

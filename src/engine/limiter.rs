@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::patience::within_budget;
+use super::{patience::within_budget, usual_times::UsualTimes};
 use crate::{
     backend::{
         AnyBackend,
@@ -50,6 +50,7 @@ pub(super) struct Member {
     /// Tells the task that its next report is due earlier.
     changed: Notify,
     monitor: Arc<LimitMonitor>,
+    usual_times: UsualTimes,
 }
 
 struct State {
@@ -153,6 +154,10 @@ impl Limiter {
     /// Lists work with a permit under this name, for the warning about a standing queue.
     pub(super) fn holder(&self, name: &str) -> Holder {
         self.0.monitor.holder(name)
+    }
+
+    pub(super) fn usual_times(&self) -> &UsualTimes {
+        &self.0.usual_times
     }
 
     /// Warns of a `wait_timeout` after which work starts beyond the limit.
@@ -275,6 +280,7 @@ impl Member {
             }),
             changed: Notify::new(),
             monitor,
+            usual_times: UsualTimes::default(),
         })
     }
 

@@ -8,11 +8,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use super::{
-    answer::{Announce, Announcement, Delivery, Served, Work},
-    in_caller,
+    answer::{Announce, Announcement, Delivery, Served, Work, WorkResult},
+    in_caller::{HeadSignal, Poller},
     nesting::{Wait, Waits},
     own_refresh::OwnRefresh,
     waiter::{Callers, Message, Waiter},
@@ -138,14 +138,14 @@ impl<T> LocalFlight<T> {
         self.origin.checked_add(at.since(Instant::ZERO))
     }
 
-    /// Returns the function with which the work of `caller` announces an intermediate result. It notifies `announces` first.
-    pub(crate) fn announce(self: &Arc<Self>, caller: CallerId, announces: Arc<Notify>) -> Announce
+    /// Returns the function with which the work of `caller` announces an intermediate result. It sets `head` first.
+    pub(super) fn announce(self: &Arc<Self>, caller: CallerId, head: Arc<HeadSignal>) -> Announce
     where
         T: Send + 'static,
     {
         let flight = Arc::clone(self);
         Box::new(move |announced| {
-            announces.notify_one();
+            head.set();
             let open = announced.is_some();
             let (_previous, served) = flight.update(|state| {
                 let input = Some(Input::Announced { caller, open });
@@ -323,14 +323,16 @@ pub(crate) struct WaiterHandle<T> {
     pub(crate) caller: CallerId,
     messages: oneshot::Receiver<Message<T>>,
     /// The caller polls its own work.
-    work: Option<in_caller::Poller<T>>,
+    work: Option<Poller<WorkResult<T>>>,
+    /// The work of requests that have left or stalled.
+    inherited: Vec<Poller<WorkResult<T>>>,
     /// The caller is itself the work of another flight.
     pub(crate) wait: Option<Wait>,
 }
 
 impl<T> WaiterHandle<T> {
     pub(crate) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
-        Self { flight, caller, messages, work: None, wait: None }
+        Self { flight, caller, messages, work: None, inherited: Vec::new(), wait: None }
     }
 
     /// Leaves the flight with the caller's own work. Returns `None` if it has started, or if the caller was answered.
@@ -347,24 +349,41 @@ impl<T> WaiterHandle<T> {
         })
     }
 
-    /// Polls the answer, and before that the work if it runs within this caller.
+    /// Polls the answer, and before that the work that runs within this caller.
     pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Received<T>>
     where
         T: Send + 'static,
     {
         loop {
-            self.work.take_if(|work| work.poll(cx).is_ready());
+            self.poll_own_work(cx);
+            self.inherited.retain(|work| work.poll(cx).is_pending());
             let answer = match ready!(Pin::new(&mut self.messages).poll(cx)) {
                 Ok(Message::Poller(work, messages)) => {
-                    (self.work, self.messages) = (Some(work), messages);
+                    if work.is_leader() {
+                        self.work = Some(work);
+                    } else {
+                        self.inherited.push(work);
+                    }
+                    self.messages = messages;
                     continue;
                 }
                 Ok(Message::Answer(answer)) => Ok(answer),
                 Err(error) => Err(error),
             };
-            (self.work, self.wait) = (None, None);
+
+            self.work.take_if(|work| !work.stays());
+            self.inherited.clear();
+            self.wait = None;
             return Poll::Ready(answer);
         }
+    }
+
+    /// Polls the caller's own work. A request that still needs its own response after the flight's answer must keep calling this.
+    pub(crate) fn poll_own_work(&mut self, cx: &Context<'_>)
+    where
+        T: Send + 'static,
+    {
+        self.work.take_if(|work| work.poll(cx).is_ready());
     }
 }
 

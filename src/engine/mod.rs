@@ -35,14 +35,17 @@ mod options;
 #[expect(clippy::disallowed_methods, reason = "measures the age of copies")]
 mod outage;
 mod own_refresh;
+#[expect(clippy::disallowed_methods, reason = "measures the age of work")]
+mod parking;
 mod patience;
-#[expect(clippy::disallowed_methods, reason = "notes when a nested call queues")]
+#[expect(clippy::disallowed_methods, reason = "measures how long work holds a permit")]
 mod permit_slot;
 mod permitted;
 mod recent;
 mod recent_write;
 #[expect(clippy::disallowed_methods, reason = "schedules the next refresh")]
 mod refresh_pauses;
+mod relay;
 mod retries;
 mod rollout;
 #[expect(clippy::disallowed_methods, reason = "a flight takes as long as the work of its request")]
@@ -57,6 +60,7 @@ pub(crate) mod tests;
 #[expect(clippy::disallowed_methods, reason = "expires its entries")]
 mod uncacheable_keys;
 mod used_tags;
+mod usual_times;
 mod verdicts;
 mod waiter;
 #[expect(clippy::disallowed_methods, reason = "measures the time since a write")]
@@ -64,8 +68,6 @@ mod window;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::retries::{is_retried, purge};
-#[cfg(feature = "idempotency")]
-pub(crate) use self::shutdown::yield_to_shutdown;
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, SharedError, Start, StoredValue, Work, WorkResult},
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
@@ -84,7 +86,8 @@ pub(crate) use self::{
     options::{MIN_LEASE_TTL, Options},
     own_refresh::{OwnRefresh, TriggeredRefresh},
     permitted::{
-        HeldPermit, name_permit, release_permit, with_permit, with_permit_in_task, with_spare_permit, without_permit,
+        HeldPermit, abandon_permit, name_permit, release_permit, with_permit, with_permit_in_task, with_spare_permit,
+        without_permit,
     },
     recent::Recent,
     retries::PurgeStatus,
@@ -96,6 +99,11 @@ pub(crate) use self::{
     shutdown::work_is_gone,
     used_tags::UsedTags,
     window::Window,
+};
+#[cfg(feature = "idempotency")]
+pub(crate) use self::{
+    in_caller::{InCaller, Stopped},
+    shutdown::yield_to_shutdown,
 };
 // Users reach these through `group`.
 pub use self::{

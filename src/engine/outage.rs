@@ -10,7 +10,8 @@ use super::{
     answer::{Start, StoredValue, TagsOf, Work, WorkResult},
     execution::{Ended, Marks},
     nesting::LedKeys,
-    permitted::run_spare,
+    own_refresh::OwnRefresh,
+    permitted::admit_spare,
     store_client::decode,
     table::Table,
     waiter::Waiter,
@@ -108,9 +109,18 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
         let settle = caller.terms.settle;
         let timing = caller.terms.timing;
         let queueing = caller.terms.queueing.as_deref().map(Queueing::for_spare_permit);
+        let trigger = caller.terms.own_refresh.as_ref().and_then(OwnRefresh::trigger_for_stale);
         tokio::spawn(async move {
-            run_spare(queueing, timing.max_work, timing.refresh, refresh.run(old, work, settle)).await;
-            drop(reservation);
+            let work = refresh.run(old, work, settle);
+            let Some(work) = admit_spare(queueing, timing.max_work, timing.refresh, work).await else { return };
+            let work = async move {
+                work.await;
+                drop(reservation);
+            };
+            match trigger {
+                Some(trigger) => trigger.send(work),
+                None => work.await,
+            }
         });
     }
 }

@@ -1,24 +1,25 @@
-//! An early refresh whose work the caller that triggers it polls, so that the work sees that caller's task-local values.
+//! A refresh whose work the caller that triggers it polls, so that the work sees that caller's task-local values.
 //!
-//! The refresh is a flight like any other early one. Its caller has a value already, and may stop waiting at any time.
+//! The refresh is a flight like any other. Its caller has a value already, and may stop waiting at any time.
 
 use std::{
     fmt,
-    future::poll_fn,
     pin::Pin,
     sync::{Arc, Mutex},
-    task::{Context, Poll},
     time::Duration,
 };
 
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{select, sync::oneshot, time::timeout};
 
-use super::in_caller::Poller;
 use crate::sync::lock;
 
-/// The offer of a caller to poll the early refresh that it may trigger.
-#[derive(Clone, Default)]
-pub(crate) struct OwnRefresh(Arc<Mutex<Option<TriggeredRefresh>>>);
+/// The offer of a caller to poll the refresh that it may trigger.
+#[derive(Clone)]
+pub(crate) struct OwnRefresh {
+    triggered: Arc<Mutex<Option<TriggeredRefresh>>>,
+    /// The offer also holds for a stale value, and not only for one that expires soon.
+    includes_stale: bool,
+}
 
 /// A refresh that waits for its lease and its permit.
 pub(crate) struct TriggeredRefresh(oneshot::Receiver<RefreshWork>);
@@ -26,24 +27,28 @@ pub(crate) struct TriggeredRefresh(oneshot::Receiver<RefreshWork>);
 /// The channel to the caller that has triggered a refresh.
 pub(super) struct Trigger(oneshot::Sender<RefreshWork>);
 
-/// The work of a refresh. Dropping it ends the work without a result, because a task would lack the task-local values.
-pub(crate) struct RefreshWork(Option<Box<dyn AnyPoller>>);
-
-trait AnyPoller: Send + Sync {
-    fn poll(&self, cx: &Context<'_>) -> Poll<()>;
-    fn decline(&self);
-}
+/// The work of a refresh. No task takes over if it is dropped, because a task would lack the task-local values.
+pub(crate) struct RefreshWork(Pin<Box<dyn Future<Output = ()> + Send>>);
 
 impl OwnRefresh {
+    pub(crate) fn new(includes_stale: bool) -> Self {
+        Self { triggered: Arc::default(), includes_stale }
+    }
+
     pub(super) fn trigger(&self) -> Trigger {
         let (sender, receiver) = oneshot::channel();
-        *lock(&self.0) = Some(TriggeredRefresh(receiver));
+        *lock(&self.triggered) = Some(TriggeredRefresh(receiver));
         Trigger(sender)
+    }
+
+    /// Returns `None` if a stale value is refreshed in the background.
+    pub(super) fn trigger_for_stale(&self) -> Option<Trigger> {
+        self.includes_stale.then(|| self.trigger())
     }
 
     /// Returns the refresh, if the caller has triggered one with its answer.
     pub(crate) fn take(&self) -> Option<TriggeredRefresh> {
-        lock(&self.0).take()
+        lock(&self.triggered).take()
     }
 }
 
@@ -55,39 +60,23 @@ impl TriggeredRefresh {
 }
 
 impl Trigger {
-    pub(super) fn send<T: Send + 'static>(self, poller: Poller<T>) {
-        drop(self.0.send(RefreshWork(Some(Box::new(poller)))));
+    pub(super) fn send(self, work: impl Future<Output = ()> + Send + 'static) {
+        drop(self.0.send(RefreshWork(Box::pin(work))));
     }
 }
 
 impl RefreshWork {
     /// Polls the work until it has sent its `answer` or has ended. A task does the rest, such as reading a slow body.
     pub(crate) async fn until<A>(mut self, answer: &mut oneshot::Receiver<A>) -> Option<A> {
-        let work = self.0.as_ref().expect("only this method takes the work");
-        let answer = poll_fn(|cx| {
-            // Work that ends drops its sender, so the channel tells that too.
-            let _ = work.poll(cx);
-            Pin::new(&mut *answer).poll(cx)
-        });
-        let answer = answer.await.ok();
-        self.0 = None;
-        answer
-    }
-}
-
-impl Drop for RefreshWork {
-    fn drop(&mut self) {
-        self.0.as_deref().inspect(|work| work.decline());
-    }
-}
-
-impl<T: Send + 'static> AnyPoller for Poller<T> {
-    fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        Self::poll(self, cx)
-    }
-
-    fn decline(&self) {
-        Self::decline(self);
+        select! {
+            biased;
+            // Work that ends drops its sender.
+            () = &mut self.0 => answer.await.ok(),
+            answer = &mut *answer => {
+                tokio::spawn(self.0);
+                answer.ok()
+            }
+        }
     }
 }
 

@@ -9,13 +9,20 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    thread,
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::limiter::{ExecutionPermit, Limiter};
+use super::{
+    limiter::{ExecutionPermit, Limiter},
+    usual_times::WorkName,
+};
 use crate::{
     monitor::Holder,
     protocol::permits::{Lane, Priority},
@@ -35,6 +42,9 @@ pub(crate) struct PermitSlot {
 struct SlotState {
     permit: Option<ExecutionPermit>,
     holder: Option<Holder>,
+    name: WorkName,
+    /// When the work was first polled.
+    started: Option<Instant>,
     /// The number of nested calls that the work waits for.
     waits: usize,
     /// The work needs no permit any more.
@@ -48,7 +58,7 @@ struct SlotState {
 /// Dropping it sends the report separately, if it is still due.
 pub(super) struct FlightPermit(Arc<PermitSlot>);
 
-/// Returns the permit of a slot for good when it is dropped.
+/// Ends the use of a slot's permit when it is dropped.
 pub(super) struct PermitGuard {
     slot: Arc<PermitSlot>,
 }
@@ -70,7 +80,31 @@ impl PermitSlot {
     /// Names the work in the warning about a standing queue, if its permit is one of this limit.
     pub(super) fn name(&self, limiter: &Arc<Limiter>, name: &str) {
         if Arc::ptr_eq(&self.limiter, limiter) {
-            lock(&self.state).holder = Some(limiter.holder(name));
+            let mut state = lock(&self.state);
+            state.holder = Some(limiter.holder(name));
+            state.name = WorkName::new(name);
+        }
+    }
+
+    /// Notes that the work was dropped, and returns the permit once its query has probably ended.
+    ///
+    /// A database rarely notices that a query was cancelled. If that returned the permit, clients that time out would multiply the limit.
+    pub(super) fn abandon(&self) {
+        let mut state = lock(&self.state);
+        state.is_over = true;
+        let holder = state.holder.take();
+        let Some(permit) = state.permit.take() else { return };
+        let (name, started) = (state.name, state.started);
+        drop(state);
+
+        if let (Some(started), Ok(runtime)) = (started, Handle::try_current())
+            && !permit.is_overdrawn
+        {
+            let rest = self.limiter.usual_times().dropped(name, started.elapsed());
+            runtime.spawn(async move {
+                sleep(rest).await;
+                drop((permit, holder));
+            });
         }
     }
 
@@ -110,6 +144,8 @@ impl PermitGuard {
         let state = Mutex::new(SlotState {
             permit: Some(permit),
             holder,
+            name: name.map(WorkName::new).unwrap_or_default(),
+            started: None,
             waits: 0,
             is_over: false,
             is_reported_by_flight: false,
@@ -126,6 +162,9 @@ impl PermitGuard {
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
     pub(super) async fn run<F: Future>(self, max_work: Duration, work: F) -> F::Output {
+        let started = Instant::now();
+        lock(&self.slot.state).started = Some(started);
+
         let mut work = pin!(work);
         if let Ok(output) = timeout(max_work, &mut work).await {
             // Under the lock, so that the flight cannot leave in between, and the report stay unsent.
@@ -133,22 +172,27 @@ impl PermitGuard {
             state.is_over = true;
             if let Some(mut permit) = state.permit.take() {
                 permit.is_reported_by_flight = state.is_reported_by_flight;
+                self.slot.limiter.usual_times().finished(state.name, started.elapsed());
             }
             return output;
         }
 
-        drop(self);
+        drop(self.slot.end());
         work.await
     }
 }
 
 impl Drop for PermitGuard {
     fn drop(&mut self) {
-        drop(self.slot.end());
+        if thread::panicking() { drop(self.slot.end()) } else { self.slot.abandon() }
     }
 }
 
 impl FlightPermit {
+    pub(super) fn release(&self) {
+        drop(self.0.end());
+    }
+
     pub(super) fn is_bounded(&self) -> bool {
         self.0.is_bounded()
     }

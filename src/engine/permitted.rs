@@ -36,6 +36,11 @@ pub(crate) fn release_permit(limiter: &Arc<Limiter>) {
     LedKeys::current().slot.inspect(|slot| slot.release(limiter));
 }
 
+/// Keeps the permit of the work that this task runs for its usual time, because that work was dropped elsewhere.
+pub(crate) fn abandon_permit() {
+    LedKeys::current().slot.inspect(|slot| slot.abandon());
+}
+
 /// Names the work that this task runs, for the warning about a standing queue.
 pub(crate) fn name_permit(limiter: &Arc<Limiter>, name: &str) {
     LedKeys::current().slot.inspect(|slot| slot.name(limiter, name));
@@ -43,7 +48,7 @@ pub(crate) fn name_permit(limiter: &Arc<Limiter>, name: &str) {
 
 /// Runs work outside a flight, with a permit if there is a limit. Returns the reason if the caller is refused instead.
 ///
-/// Cancel safe. Work that has received a permit continues.
+/// Cancel safe. Work that has received a permit continues, unless it [stays in requests](Call::stays_in_requests).
 pub(crate) async fn with_permit<F: Future<Output: Send> + Send + 'static>(
     call: &Call,
     work: impl FnOnce() -> F,
@@ -89,20 +94,28 @@ pub(crate) async fn with_spare_permit<F: Future<Output: Send> + Send + 'static>(
     work: F,
 ) -> Option<F::Output> {
     let queueing = Queueing::new(call, false).map(|queueing| queueing.for_spare_permit());
-    run_spare(queueing, call.options.max_work, DETACHED, work).await
+    admit_spare(queueing, call.options.max_work, DETACHED, work).await?.await
 }
 
-/// Like [`with_spare_permit`]. `queueing` is `None` without `max_executions`, and the work is cancelled after `limit`.
-pub(super) async fn run_spare<F: Future<Output: Send> + Send + 'static>(
+/// Like [`with_spare_permit`], but only waits for the permit. `queueing` is `None` without `max_executions`, and the returned work is
+/// cancelled after `limit`.
+pub(super) async fn admit_spare<F: Future<Output: Send> + Send + 'static>(
     queueing: Option<Queueing>,
     max_work: Duration,
     limit: Duration,
     work: F,
-) -> Option<F::Output> {
-    let run = || timeout(limit, work);
-    let Some(queueing) = queueing else { return run().await.ok() };
-    let (permit, _) = timeout(DETACHED, queueing.permit(|| ())).await.ok()?.ok()?;
-    run_with(permit, max_work, run).await.ok()
+) -> Option<impl Future<Output = Option<F::Output>> + Send> {
+    let permit = match queueing {
+        Some(queueing) => Some(timeout(DETACHED, queueing.permit(|| ())).await.ok()?.ok()?.0),
+        None => None,
+    };
+    Some(async move {
+        let run = || timeout(limit, work);
+        match permit {
+            Some(permit) => guarded(permit, max_work, run).0.await.ok(),
+            None => run().await.ok(),
+        }
+    })
 }
 
 async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
@@ -115,7 +128,10 @@ async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
     let output = async {
         // The permit of the outer work is returned only now, so that this work can receive it.
         let (permit, client) = queueing.permit(|| nested.iter().for_each(NestedCall::wait)).await?;
-        let output = run_with(permit, call.options.max_work, work).await;
+        let max_work = call.options.max_work;
+        let (work, slot) = guarded(permit, max_work, work);
+        let slot = if call.stays_in_requests { None } else { slot };
+        let output = Uninterrupted { work: Some(work), slot, max_work }.finish().await;
         client.served();
         Ok(output)
     };
@@ -127,24 +143,23 @@ async fn queue_and_run<F: Future<Output: Send> + Send + 'static>(
     output
 }
 
-/// Runs work that has its permit. It continues if the future is dropped.
-pub(super) async fn run_with<F: Future<Output: Send> + Send + 'static>(
+type BoxedWork<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Returns the work with its permit, and the slot of that permit.
+fn guarded<F: Future<Output: Send> + Send + 'static>(
     permit: ExecutionPermit,
     max_work: Duration,
     work: impl FnOnce() -> F,
-) -> F::Output {
+) -> (BoxedWork<F::Output>, Option<Arc<PermitSlot>>) {
     let mut led = LedKeys::current();
     let guard = PermitGuard::new(permit, None, &mut led.slot);
     let slot = led.slot.clone();
-    let work = Box::pin(guard.run(max_work, led.carry(work())));
-    Uninterrupted { work: Some(work), slot, max_work }.finish().await
+    (Box::pin(guard.run(max_work, led.carry(work()))), slot)
 }
 
-/// Work that moves into a task if its caller leaves while it has its permit.
-///
-/// A database rarely notices that a query was cancelled. If cancelling returned the permit, clients that time out would multiply the limit.
+/// Work that moves into a task if its caller leaves while `slot` has a permit, so that the permit lasts exactly as long as its query.
 struct Uninterrupted<T: Send + 'static> {
-    work: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
+    work: Option<BoxedWork<T>>,
     slot: Option<Arc<PermitSlot>>,
     max_work: Duration,
 }

@@ -8,6 +8,7 @@ use super::{
     admission::Queueing,
     answer::{MissedRead, StoredValue},
     execution::Ended,
+    in_caller::LOOK,
     limiter::CarriedReport,
     local_flight::AskedLease,
     patience::within_budget,
@@ -333,6 +334,17 @@ impl<T: Send + 'static> StoreClient<T> {
             within_budget(&backend, &key, backend.extras().give_up(&key, fence)).await;
             StoreReply::Sent
         })
+    }
+
+    /// Completes once another replica has followed the flight that this one leads.
+    pub(super) fn until_followed(&self) -> impl Future<Output = ()> + Send + use<T> {
+        let backend = self.backend.clone();
+        let key = self.key.clone();
+        async move {
+            while !matches!(backend.extras().is_followed(&key).await, Ok(true)) {
+                sleep(LOOK).await;
+            }
+        }
     }
 
     /// Asks for the hedge of the flight with this fence.

@@ -16,6 +16,7 @@ use super::{
     budget::{Budget, Reservation},
     call::Call,
     local_flight::{LocalFlight, WaiterHandle},
+    parking::Parking,
     recent::Recent,
     refresh_pauses::RefreshPauses,
     uncacheable_keys::UncacheableKeys,
@@ -71,6 +72,7 @@ pub(crate) struct Table<T> {
     pub(crate) outage_refreshes: Mutex<HashMap<Key, Option<CancellationToken>>>,
     /// Has one permit, for the hedge that runs.
     pub(super) hedges: Arc<Semaphore>,
+    pub(super) parking: Parking,
     /// Only in shadow mode: when a flight of each key last heard of an invalidation.
     invalidated: Option<Recent<Digest, tokio::time::Instant>>,
 }
@@ -92,6 +94,7 @@ impl<T> Default for Table<T> {
             uncacheable: UncacheableKeys::default(),
             outage_refreshes: Mutex::default(),
             hedges: Arc::new(Semaphore::new(1)),
+            parking: Parking::default(),
             invalidated: None,
         }
     }

@@ -11,11 +11,11 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     admission::Queueing,
-    answer::{Answer, Arrival, Delivery, Work},
+    answer::{Answer, Arrival, Delivery, Work, WorkResult},
     batch::BatchTicket,
     budget::Reservation,
     call::{Call, CallKind},
-    in_caller,
+    in_caller::Poller,
     nesting::LedKeys,
     own_refresh::{OwnRefresh, Trigger},
     permit_slot::NestedCall,
@@ -58,6 +58,8 @@ pub(super) struct WorkTerms {
     pub(super) own_refresh: Option<OwnRefresh>,
     /// Set once the work is such a refresh.
     pub(super) trigger: Option<Trigger>,
+    /// See [`Call::stays_in_requests`]. Such a caller also takes over the work of another request.
+    pub(super) stays_in_requests: bool,
 }
 
 /// The circumstances in which a caller joins a flight.
@@ -92,6 +94,7 @@ impl<T> Waiter<T> {
             failed_elsewhere: call.failed_elsewhere.clone(),
             own_refresh: call.own_refresh.clone(),
             trigger: None,
+            stays_in_requests: call.stays_in_requests,
         };
         let (answer, receiver) = AnswerSender::new();
         (Self { work: Some(work), terms, joining, answer, reservation: None, ticket, unserved: None }, receiver)
@@ -131,8 +134,8 @@ pub(super) struct AnswerSender<T>(oneshot::Sender<Message<T>>);
 
 pub(crate) enum Message<T> {
     Answer(Delivery<T>),
-    /// The caller polls its own work, and waits for the next message.
-    Poller(in_caller::Poller<T>, oneshot::Receiver<Self>),
+    /// The caller polls this work, and waits for the next message.
+    Poller(Poller<WorkResult<T>>, oneshot::Receiver<Self>),
 }
 
 impl<T> AnswerSender<T> {
@@ -155,26 +158,26 @@ impl<T> AnswerSender<T> {
         self.0.closed().await;
     }
 
-    /// Takes the channel to the caller, in order to [send it its work](PollerSender::send). Its answer will follow on a new one.
+    /// Takes the channel to the caller, in order to [send it work](PollerSender::send). Its answer will follow on a new one.
     pub(super) fn for_poller(&mut self) -> PollerSender<T> {
         let (next, receiver) = Self::new();
         PollerSender::Waiting(mem::replace(self, next), receiver)
     }
 }
 
-/// The channel to a caller that will poll its own work.
+/// The channel to a caller that will poll work.
 pub(super) enum PollerSender<T> {
-    /// It waits for its answer. If it has left, the work moves into a task.
+    /// It waits for its answer.
     Waiting(AnswerSender<T>, oneshot::Receiver<Message<T>>),
     /// It has its answer, and has triggered this refresh.
     Trigger(Trigger),
 }
 
 impl<T: Send + 'static> PollerSender<T> {
-    pub(super) fn send(self, poller: in_caller::Poller<T>) {
+    pub(super) fn send(self, poller: Poller<WorkResult<T>>) {
         match self {
             Self::Waiting(caller, next) => drop(caller.0.send(Message::Poller(poller, next))),
-            Self::Trigger(trigger) => trigger.send(poller),
+            Self::Trigger(trigger) => trigger.send(poller.into_future()),
         }
     }
 }
@@ -231,6 +234,11 @@ impl<W> Callers<W> {
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut W> {
         self.first.iter_mut().chain(self.others.values_mut().map(Box::as_mut))
+    }
+
+    pub(crate) fn newest_first(&mut self) -> impl Iterator<Item = (CallerId, &mut W)> {
+        let others = self.others.iter_mut().rev().map(|(caller, waiter)| (*caller, &mut **waiter));
+        others.chain(self.first.iter_mut().map(|first| (FIRST, first)))
     }
 
     pub(crate) fn values_up_to(&mut self, last: CallerId) -> impl Iterator<Item = &mut W> {

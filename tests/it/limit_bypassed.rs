@@ -124,8 +124,8 @@ async fn stream_returns_its_permit_with_its_head() {
 
 /// Fails if clients who give up multiply the limit, because their queries run on.
 #[tokio::test(start_paused = true)]
-async fn read_keeps_its_permit_after_its_client_has_left() {
-    let app = routes().layer(limited());
+async fn read_with_a_scope_keeps_its_permit_after_its_client_has_left() {
+    let app = routes().layer(limited().scope(|call| call));
     occupy(&app).await.abort();
     assert!(!passes(&app, signed_in("/page", "a")).await);
 }

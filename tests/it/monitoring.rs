@@ -155,7 +155,7 @@ async fn failed_executions_count() {
     assert_eq!(calls.count(), 3);
 }
 
-/// Fails if a client that leaves is not counted, or if its execution is.
+/// Fails if a client that leaves is not counted, or if its execution counts as a failure.
 #[tokio::test(start_paused = true)]
 async fn client_that_leaves_counts_as_cancelled() {
     let (metrics, _recorder) = Metrics::install();
@@ -167,7 +167,7 @@ async fn client_that_leaves_counts_as_cancelled() {
     request.abort();
     sleep(secs(1)).await;
     metrics.assert_requests(&[("cancelled", 1)]);
-    metrics.assert_executions(&[("shared", 1)]);
+    metrics.assert_executions(&[("abandoned", 1)]);
 }
 
 /// Fails if both layers count a request.

@@ -78,7 +78,7 @@ async fn work_of_three_leases_runs_once() {
     assert_eq!(database.queries(), 1);
 }
 
-/// Fails if the work starts again, or is late, after the client that started it has left.
+/// Fails if the work starts again, or is late, after the client that started it has left and another one of its replica waits.
 #[tokio::test(start_paused = true)]
 async fn departure_of_the_leading_client_delays_no_follower() {
     let server = Server::start();
@@ -86,6 +86,7 @@ async fn departure_of_the_leading_client_delays_no_follower() {
     let leading = send(&apps[0], "/");
     sleep(MOMENT).await;
 
+    let _heir = send(&apps[0], "/");
     let (replies, ()) = tokio::join!(burst(&apps[1..], "/", WORK), async {
         sleep(WORK / 4).await;
         leading.abort();

@@ -25,6 +25,11 @@ const FAILS: Duration = Duration::ZERO;
 const FAILS_LATE: Duration = Duration::from_millis(2500);
 const HANGS: Duration = Duration::from_secs(3600);
 
+/// Keeps work running after its client has left, so that a retry meets it.
+fn keeping(layer: SingleflightLayer) -> SingleflightLayer {
+    layer.scope(|call| call)
+}
+
 /// Three replicas. Each page is the number of its execution.
 struct Fleet {
     apps: Vec<Router>,
@@ -81,7 +86,7 @@ impl Fleet {
 async fn retry_escapes_a_hung_execution_on_any_replica() {
     for retried_on in [0, 1] {
         let server = Server::start();
-        let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer).await;
+        let fleet = Fleet::new(&server, &[HANGS, QUICK], keeping).await;
         fleet.give_up(0).await;
 
         for replica in [retried_on, 0, 1, 2] {
@@ -113,7 +118,7 @@ async fn retry_escapes_a_hung_execution_of_a_failing_page() {
 async fn retry_escapes_a_hung_hedge_once_the_first_execution_has_failed() {
     for hedged_on in [0, 1] {
         let server = Server::start();
-        let fleet = Fleet::new(&server, &[FAILS_LATE, HANGS, QUICK], |layer| layer).await;
+        let fleet = Fleet::new(&server, &[FAILS_LATE, HANGS, QUICK], keeping).await;
         fleet.give_up(0).await;
         fleet.give_up(hedged_on).await;
         sleep(SECOND).await;
@@ -184,7 +189,7 @@ async fn immediate_retry_escapes_too() {
 #[tokio::test(start_paused = true)]
 async fn hung_hedge_delays_that_of_another_key_by_five_seconds() {
     let server = Server::start();
-    let fleet = Fleet::new(&server, &[HANGS, HANGS, HANGS, QUICK], |layer| layer).await;
+    let fleet = Fleet::new(&server, &[HANGS, HANGS, HANGS, QUICK], keeping).await;
     for page in [0, 0, 1] {
         assert_eq!(fleet.get(0, page, SECOND).await.unwrap(), None);
     }
@@ -234,7 +239,7 @@ async fn retry_receives_the_first_result() {
     const TIMES: [Duration; 2] = [Duration::from_secs(2), HANGS];
     for retried_on in [0, 1] {
         let server = Server::start();
-        let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+        let fleet = Fleet::new(&server, &TIMES, keeping).await;
         fleet.give_up(0).await;
         assert_eq!(fleet.get(retried_on, 0, 2 * SECOND).await.unwrap().as_deref(), Some("0"));
         assert_eq!(fleet.database.queries(), 2);
@@ -247,7 +252,7 @@ async fn slow_work_has_one_hedge_and_can_still_win() {
     const TIMES: [Duration; 2] = [Duration::from_secs(6), HANGS];
     for first in [0, 1] {
         let server = Server::start();
-        let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+        let fleet = Fleet::new(&server, &TIMES, keeping).await;
         let start = Instant::now();
         for replica in [0, first, 2, 1, 0] {
             fleet.give_up(replica).await;
@@ -264,7 +269,7 @@ async fn slow_work_has_one_hedge_and_can_still_win() {
 async fn slow_work_with_patient_callers_runs_once() {
     const TIMES: [Duration; 1] = [Duration::from_secs(5)];
     let server = Server::start();
-    let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+    let fleet = Fleet::new(&server, &TIMES, keeping).await;
     let mut requests = Vec::new();
     for number in 0..12 {
         requests.push(fleet.get(number % 3, 0, HANGS));
@@ -281,7 +286,7 @@ async fn slow_work_with_patient_callers_runs_once() {
 async fn slow_database_receives_one_hedge_per_replica_in_five_seconds() {
     const TIMES: [Duration; 1] = [Duration::from_secs(10)];
     let server = Server::start();
-    let fleet = Fleet::new(&server, &TIMES, |layer| layer).await;
+    let fleet = Fleet::new(&server, &TIMES, keeping).await;
     for round in 0..9 {
         answers((0..30).map(|page| fleet.get((round + page) % 3, page, SECOND)).collect::<Vec<_>>()).await;
     }
@@ -291,7 +296,8 @@ async fn slow_database_receives_one_hedge_per_replica_in_five_seconds() {
 #[tokio::test(start_paused = true)]
 async fn hedge_needs_a_free_permit() {
     type Set = fn(SingleflightLayer) -> SingleflightLayer;
-    let limits: [(Set, _); 2] = [(|layer| layer.max_executions(1), None), (|layer| layer.max_executions(2), Some("1"))];
+    let limits: [(Set, _); 2] =
+        [(|layer| keeping(layer).max_executions(1), None), (|layer| keeping(layer).max_executions(2), Some("1"))];
     for (limit, expected) in limits {
         for retried_on in [0, 1] {
             let server = Server::start();
@@ -310,7 +316,8 @@ async fn abandoned_work_keeps_its_permit_after_another_execution_has_ended() {
     for (times, bursts) in cases {
         let server = Server::start();
         let fleet =
-            Fleet::new(&server, times, |layer| layer.max_executions(2).limits(Limits::new().max_detached(0))).await;
+            Fleet::new(&server, times, |layer| keeping(layer).max_executions(2).limits(Limits::new().max_detached(0)))
+                .await;
         for &clients in bursts {
             answers((0..clients).map(|_| fleet.get(0, 0, 2 * SECOND)).collect::<Vec<_>>()).await;
             sleep(MOMENT).await;
@@ -325,7 +332,7 @@ async fn abandoned_work_keeps_its_permit_after_another_execution_has_ended() {
 #[tokio::test(start_paused = true)]
 async fn hedge_knows_the_recent_writes_to_its_key() {
     let server = Server::start();
-    let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| layer.settle(10 * SECOND)).await;
+    let fleet = Fleet::new(&server, &[HANGS, QUICK], |layer| keeping(layer).settle(10 * SECOND)).await;
     fleet.layers[2].handle().invalidate("http://a.test/0").await.unwrap();
     fleet.give_up(0).await;
     assert_eq!(fleet.get(1, 0, SECOND).await.unwrap().as_deref(), Some("1 after a write"));
@@ -338,7 +345,7 @@ async fn hedge_knows_the_recent_writes_to_its_key() {
 #[tokio::test(start_paused = true)]
 async fn write_supersedes_a_hedge() {
     let server = Server::start();
-    let fleet = Fleet::new(&server, &[HANGS, SECOND, QUICK], |layer| layer).await;
+    let fleet = Fleet::new(&server, &[HANGS, SECOND, QUICK], keeping).await;
     fleet.give_up(0).await;
     let hedge = fleet.get(1, 0, HANGS);
     sleep(SECOND / 2).await;

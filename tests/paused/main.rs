@@ -13,6 +13,7 @@ mod hedges;
 mod hung;
 mod idempotency;
 mod idle;
+mod in_requests;
 mod jitter;
 mod leftovers;
 mod log;

@@ -107,7 +107,7 @@ impl Redis {
     /// Otherwise other replicas run the work again. If this process has written through a layer or
     /// [`Group::write`](crate::Group::write), they also purge the cache about 15 s later, because its invalidations may be lost.
     /// Choose a `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also
-    /// call it before a serverless instance freezes. See [graceful shutdown](crate::docs::layers#graceful-shutdown).
+    /// call it before a serverless instance freezes. See [graceful shutdown](crate::docs::production#graceful-shutdown).
     ///
     /// If invalidations remain when it gives up, it logs their number.
     ///
@@ -346,6 +346,10 @@ impl Extras for Redis {
             let follow = async { Ok(on_server!(self.0.route(key), |server| server.follow_superseded(key, fence))?) };
             time_round_trip("begin", follow, label).await
         })
+    }
+
+    fn is_followed<'a>(&'a self, key: &'a Key) -> Reply<'a, bool> {
+        Box::pin(async move { Ok(on_server!(self.0.route(key), |server| server.is_followed(key))?) })
     }
 
     fn give_up<'a>(&'a self, key: &'a Key, fence: Fence) -> Reply<'a, ()> {

@@ -1,4 +1,4 @@
-//! The hedge of a flight on one server: one more execution beside one that clients have given up on.
+//! A flight that clients have given up on, on one server: whether other replicas wait for it, and its hedge.
 
 use redis::Value;
 
@@ -15,7 +15,16 @@ use crate::{
     protocol::time,
 };
 
+/// The field of a flight's state that `scripts/fields.lua` calls `FOLLOWERS`.
+const FOLLOWERS: &str = "w";
+
 impl Server {
+    pub(super) async fn is_followed(&self, key: &Key) -> Result<bool, Failure> {
+        let mut read = redis::cmd("HGET");
+        read.arg(&*self.local.names.state(key)).arg(FOLLOWERS);
+        Ok(matches!(self.commands.command(&read).await?, Value::BulkString(inboxes) if !inboxes.is_empty()))
+    }
+
     pub(super) async fn give_up(&self, key: &Key, fence: Fence) -> Result<(), Failure> {
         self.run_hedge(key, &[fence.to_string().as_bytes()]).await.map(drop)
     }

@@ -59,6 +59,7 @@ pub(super) struct ChosenWork<T> {
     pub(super) lease: Option<Result<Fence, Uncoordinated>>,
     /// Set if the caller polls the work itself.
     pub(super) poller: Option<PollerSender<T>>,
+    pub(super) stays_in_requests: bool,
     /// The permit, and the `max_work` after which it is returned.
     pub(super) permit: Option<(ExecutionPermit, Duration)>,
     /// Set for a hedge: the next hedge of this process starts when this work has ended.

@@ -27,8 +27,12 @@ use self::{
     store_link::{StoreEvent, StoreLink},
 };
 use super::{
-    answer::Answer, budget::Reservation, execution::Execution, in_caller::TaskResult, store_client::StoreClient,
-    table::TableFlight, waiter::Waiter,
+    answer::Answer,
+    budget::Reservation,
+    execution::{Execution, TaskResult},
+    store_client::StoreClient,
+    table::TableFlight,
+    waiter::Waiter,
 };
 use crate::{
     backend::{Notice, PatientTimer},
@@ -273,7 +277,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         if let Some(reply) = self.store.poll_reply(cx) {
             return Some(Event::Store(reply));
         }
-        if let Some((execution, result)) = self.worker.poll_result(cx) {
+        if let Some((execution, result)) = self.worker.poll_result(cx, &self.flight, &self.store) {
             return Some(Event::Worked(execution, result));
         }
         if let Some(message) = self.store.poll_message(cx) {

@@ -96,6 +96,11 @@ impl<T: Send + 'static> StoreLink<T> {
         self.client.is_answering(Duration::ZERO)
     }
 
+    /// See [`StoreClient::until_followed`].
+    pub(super) fn until_followed(&self) -> impl Future<Output = ()> + Send + use<T> {
+        self.client.until_followed()
+    }
+
     /// Stops receiving messages until the next begin.
     pub(super) fn unwatch(&mut self) {
         self.watch = None;

@@ -15,19 +15,22 @@ use super::{
     hedge::{Hedge, Room, as_hedge},
     queue::Queue,
     results::Results,
+    store_link::StoreLink,
 };
 use crate::{
     backend::{Ledger, Notice, Tag, Use, Written},
     engine::{
-        answer::{Start, StoredValue},
+        answer::{Start, StoredValue, WorkResult},
         batch::BatchPlace,
         budget::Reservation,
         call::CallKind,
-        execution::{Ended, Execution, Running, WorkHistory},
-        in_caller::{InCaller, TaskResult},
+        execution::{Ended, Execution, Running, TaskResult, WorkHistory},
+        in_caller::{InCaller, Stopped},
         local_flight::{FlightState, LocalFlight},
         outage::{Copies, FlightCopies},
-        permit_slot::PermitGuard,
+        own_refresh::OwnRefresh,
+        permit_slot::{FlightPermit, PermitGuard},
+        relay::Relay,
         store_client::StoreReply,
         table::TableFlight,
         waiter::{PollerSender, Waiter},
@@ -160,6 +163,12 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.detached_limit = timing.detached;
         self.has_reported_job = false;
 
+        // The caller of a refresh receives the stored value next, and must find the refresh with it, even if that has to queue first.
+        let is_answered = !state.flight.is_waiting(caller);
+        if is_answered && terms.trigger.is_none() {
+            terms.trigger = terms.own_refresh.as_ref().and_then(OwnRefresh::trigger_for_stale);
+        }
+
         // Work that comes from the queue has passed this check before.
         if timing.is_job && self.spares_jobs() && self.queue.is_none() && flight.table.jobs.used() >= self.max_detached
         {
@@ -195,10 +204,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             led: terms.led.clone(),
             span: terms.span.clone(),
             lease: state.flight.led_under(),
+            stays_in_requests: terms.stays_in_requests || terms.trigger.is_some(),
             poller: match terms.trigger.take() {
                 Some(trigger) => Some(PollerSender::Trigger(trigger)),
-                // The caller of any other refresh has its answer, and is gone.
-                None => (terms.kind.is_request() && !self.refreshes()).then(|| answer.for_poller()),
+                None => (terms.kind.is_request() && !is_answered).then(|| answer.for_poller()),
             },
             permit: permit.map(|permit| (permit, timing.max_work)),
             hedge_turn,
@@ -308,7 +317,19 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
 
     /// Starts work: within its caller, inline, or in a task.
     fn run(&mut self, chosen: ChosenWork<T>, flight: &TableFlight<T>, ledger: &Ledger, waker: &Waker) {
-        let ChosenWork { caller, work, kind, settle, mut led, span, lease, poller, permit, hedge_turn } = chosen;
+        let ChosenWork {
+            caller,
+            work,
+            kind,
+            settle,
+            mut led,
+            span,
+            lease,
+            poller,
+            stays_in_requests,
+            permit,
+            hedge_turn,
+        } = chosen;
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
@@ -318,7 +339,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
         let previous = self.previous.as_ref().map(|old| &old.value);
         let previous = previous.filter(|old| ledger.judge(old.subject(), Use::InsteadOfError).is_usable()).cloned();
-        let announces = Arc::default();
+        let head = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
         let is_cut_off = uncoordinated == Some(Uncoordinated::Unavailable);
@@ -332,7 +353,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             fence: lease.and_then(Result::ok),
             recent_write: unknown_write.or_else(|| window.recent_write(ledger, &flight.key, started)),
             window: window.clone(),
-            announce: flight.local.announce(caller, Arc::clone(&announces)),
+            announce: flight.local.announce(caller, Arc::clone(&head)),
             trace: Some(trace.clone()),
             stored,
         };
@@ -360,10 +381,10 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let inputs = Arc::clone(&window.inputs);
         let work = trace.carry(led.start(&*flight.table, &flight.key, flight.waits(), inputs, is_hedge, work));
         let task = match poller {
-            Some(caller) => {
-                let (in_caller, poller) = InCaller::new(work, started);
-                caller.send(poller);
-                Running::InCaller(in_caller)
+            Some(sender) => {
+                let (in_caller, poller) = InCaller::staying(work, stays_in_requests.then(|| Arc::clone(&head)));
+                sender.send(poller);
+                Running::InCaller(Relay::new(in_caller, caller, started))
             }
             None => Running::start(work, &flight.local, is_inline.then_some(waker)),
         };
@@ -379,7 +400,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             refreshes,
             uncoordinated,
             marks,
-            announces,
+            head,
             permit,
             may_be_awaited: false,
         });
@@ -388,14 +409,42 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
     }
 
-    /// Returns work that has ended, with its result.
-    pub(super) fn poll_result(&mut self, cx: &mut Context<'_>) -> Option<(Execution<T>, TaskResult<T>)> {
+    /// Returns work that has ended, or that no request polls, with its result.
+    pub(super) fn poll_result(
+        &mut self,
+        cx: &mut Context<'_>,
+        flight: &TableFlight<T>,
+        store: &StoreLink<T>,
+    ) -> Option<(Execution<T>, TaskResult<T>)> {
         for (index, execution) in self.executions.iter_mut().enumerate() {
             if let Poll::Ready(result) = Pin::new(&mut execution.task).poll(cx) {
+                if !matches!(result, Ok(WorkResult::Declined)) {
+                    flight.table.parking.finished(flight.key.digest());
+                }
                 return Some((self.executions.swap_remove(index), result));
             }
         }
-        None
+
+        // Of a query and its hedge, only the hedge may be parked, because the first query may hang. Nor is a refresh parked: later
+        // requests receive the stale response, so none of them would continue it.
+        let newest = self.executions.iter().map(|execution| (execution.started, execution.caller)).max();
+        let index = self.executions.iter_mut().rposition(|execution| {
+            let Running::InCaller(relay) = &mut execution.task else { return false };
+            let may_park = newest == Some((execution.started, execution.caller)) && !execution.refreshes;
+            relay.poll_unattended(cx, flight, may_park, || store.until_followed()).is_ready()
+        })?;
+
+        let execution = self.executions.swap_remove(index);
+        if let Running::InCaller(Relay { work, .. }) = &execution.task {
+            // Otherwise each request in turn would run a refresh that is slower than its patience, instead of taking the stale response.
+            if execution.refreshes && work.has_started() {
+                flight.table.refresh_pauses.failed(flight.key.digest(), Duration::ZERO);
+            }
+            work.release();
+        }
+        // Work that was dropped has left its permit to its query. A stalled leader may still have it, and must not block others.
+        execution.permit.iter().for_each(FlightPermit::release);
+        Some((execution, Err(Stopped::Unpolled)))
     }
 
     /// Passes the result of an execution to the flight.
@@ -505,7 +554,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.in_callers().map(|work| work.next_look).chain(queue).min()
     }
 
-    /// Passes a timeout to the flight, and moves work into a task if its caller no longer polls it.
+    /// Passes a timeout to the flight, and checks that callers still poll their work.
     pub(super) fn handle_timeout(&mut self, instant: Instant, flight: &LocalFlight<T>, timing: Timing) {
         flight.serves_hits.store(false, Ordering::Relaxed);
         let now = flight.now();
@@ -530,7 +579,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         self.in_callers().for_each(|work| work.look(instant, others_wait));
     }
 
-    fn in_callers(&mut self) -> impl Iterator<Item = &mut InCaller<T>> {
+    fn in_callers(&mut self) -> impl Iterator<Item = &mut Relay<T>> {
         self.executions.iter_mut().filter_map(|execution| match &mut execution.task {
             Running::InCaller(work) => Some(work),
             Running::Task(_) | Running::Ended(_) => None,

@@ -18,7 +18,10 @@ use super::{
 };
 use crate::{
     backend::Lifetimes,
-    engine::{CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, limit_own_ttl, without_permit, work_is_gone},
+    engine::{
+        CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, abandon_permit, limit_own_ttl, without_permit,
+        work_is_gone,
+    },
     group::key_type::KeyOf,
     key::Key,
 };
@@ -107,8 +110,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future drops its work and returns its permit, although the database may still run the query. The newest waiting
-    /// caller takes over immediately, and after two such departures, one caller on each replica. A successor has used part of its own
+    /// Dropping the future drops its work. The database may still run the query, so the work keeps its permit for the group's usual time.
+    /// The newest waiting caller takes over immediately, and after two such departures, one caller on each replica. A successor has used part of its own
     /// timeout, so if it leaves too, the next new caller starts at once beside the running work. If the work takes longer than callers
     /// wait, nothing is ever cached, and the log recommends `run`.
     #[doc(alias = "get_with")]
@@ -210,6 +213,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         let monitor = self.engine.monitor().clone();
         let digest = key.digest();
         let arrived = Instant::now();
+        let has_permit = self.config.limiter.is_some();
         miss.is_retry = departures.take_retry(digest);
 
         let stub = move |start: &mut Start<T>| {
@@ -237,7 +241,15 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
 
                 tokio::select! {
                     biased;
-                    result = result => result.map_err(|_| NotLoaded::Late)?.ok_or(NotLoaded::Failed),
+                    result = result => {
+                        let Ok(value) = result else {
+                            if has_permit {
+                                abandon_permit();
+                            }
+                            return Err(NotLoaded::Late);
+                        };
+                        value.ok_or(NotLoaded::Failed)
+                    }
                     () = parked => {
                         monitor.leader_is_parked();
                         Err(NotLoaded::Late)

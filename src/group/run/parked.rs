@@ -1,7 +1,8 @@
 //! Detects a caller that is *parked*: its future is alive, but nothing polls it.
 //!
 //! `buffered` parks its futures while the loop's body runs. If that body needs the key or the permit of a parked leader, each waits for
-//! the other. A layer moves such work into a task (`engine/in_caller.rs`). Borrowed work cannot move, so its flight continues without it.
+//! the other. A layer passes such work to another request (`engine/in_caller.rs`). Borrowed work cannot move, so its flight continues
+//! without it.
 
 use std::{
     convert::Infallible,

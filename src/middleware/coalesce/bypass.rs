@@ -111,7 +111,7 @@ pub(super) fn as_bypass(context: &Context, response: InnerResult, reason: Bypass
     Ok(with_outcome(response?.map(ReplyBody::untouched), Outcome::Bypassed(reason), Duration::ZERO, cache_status))
 }
 
-/// Counts the call that `send` makes. With `max_executions` it has a permit, and may outlive its request.
+/// Counts the call that `send` makes. With `max_executions` it has a permit, and with `scope` it may then outlive its request.
 pub(super) fn send_counted<S: FnOnce(Box<InnerRequest>) -> InnerResponse + Send + 'static>(
     context: &Arc<Context>,
     mut request: Box<InnerRequest>,

@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     backend::FreshTime,
-    engine::{Announcement, Answer, Call, Joined, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit},
+    engine::{
+        Announcement, Answer, Call, Joined, OwnRefresh, Source, Start, Uncoordinated, WaiterHandle, Work, with_permit,
+    },
     key::Key,
     middleware::{
         body::{
@@ -156,7 +158,8 @@ async fn rerun(
     range: Option<HeaderMap>,
     reruns: Reruns,
 ) -> Option<Reply> {
-    let mut call = Call { waited: Duration::ZERO, ..submission.call.clone() };
+    // A body is polled outside all middleware, so this request has lost its task-local values, and must not take over another's work.
+    let mut call = Call { waited: Duration::ZERO, stays_in_requests: false, ..submission.call.clone() };
     // The client has its head, so a refusal would not be a quick 503, but the loss of its body.
     if call.options.refuses_late {
         call.options.wait_timeout = None;
@@ -175,6 +178,9 @@ async fn rerun(
         }
         Err(answered) => answered,
     };
+
+    // For the same reason, it leaves a refresh to the next request.
+    drop(call.own_refresh.as_ref().and_then(OwnRefresh::take));
 
     let own = match answer {
         Answer::Value(stored, source) => match (source, submission.own_answer.take()) {

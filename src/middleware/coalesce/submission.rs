@@ -1,7 +1,9 @@
 //! A request that is submitted to a flight as its work. The flight takes it if it leads, and otherwise its caller takes it back.
 
 use std::{
+    future::poll_fn,
     mem,
+    pin::pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -32,6 +34,20 @@ pub(super) struct Submission {
     pub(super) request: Arc<SubmittedRequest>,
     /// The engine shares stored responses only. If the request leads, its own response arrives here, with its extensions and its stream.
     pub(super) own_answer: OwnAnswer,
+}
+
+impl Submission {
+    /// Waits for the answer of the request's own work. That work may still depend on this request for being polled.
+    pub(super) async fn own_response(&mut self) -> Option<LeaderAnswer> {
+        let mut answer = pin!(self.own_answer.wait());
+        poll_fn(|cx| {
+            if let Some(waiter) = &mut self.waiter {
+                waiter.poll_own_work(cx);
+            }
+            answer.as_mut().poll(cx)
+        })
+        .await
+    }
 }
 
 /// The answer of a request's own work. Several steps of a miss may ask for it, whereas a bare receiver panics if it is awaited after it

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     backend::{Purge, Tag},
-    engine::{Call, CallKind, Limiter, Rollout},
+    engine::{Call, CallKind, Limiter, OwnRefresh, Rollout},
     key::Key,
     semantics::{cache_control::ResponseDirectives, grpc::message::is_grpc},
 };
@@ -107,6 +107,7 @@ impl Config {
         Call {
             waited: start.elapsed(),
             limiter: self.limiter.clone(),
+            stays_in_requests: self.scope.is_none(),
             ..Call::new(CallKind::Request, self.limits.options)
         }
     }
@@ -115,9 +116,11 @@ impl Config {
         matches!(self.semantics, ResponseSemantics::Grpc(_))
     }
 
-    /// Returns whether an early refresh runs in the request that triggers it. With either setting, handlers are ready for a task.
-    pub(super) fn refreshes_in_request(&self) -> bool {
-        self.scope.is_none() && self.cache.stale_while_revalidate.is_zero()
+    /// Returns the offer of a request to run the refresh that it triggers. With `scope` or the layer's own stale window, handlers are
+    /// ready for a task. The client of an outgoing layer expects a stale response immediately, as from any HTTP cache.
+    pub(super) fn own_refresh(&self) -> Option<OwnRefresh> {
+        let runs_in_request = self.scope.is_none() && self.cache.stale_while_revalidate.is_zero();
+        runs_in_request.then(|| OwnRefresh::new(!self.keys.is_outgoing))
     }
 
     /// Returns whether reads that bypass need a permit, such as those of signed-in users.

@@ -1,9 +1,11 @@
 //! The way of a request: check it, mark its key, and run the handler or replay its response.
 
 use std::{
-    fmt, mem,
+    fmt,
+    future::poll_fn,
+    mem,
     panic::resume_unwind,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -32,7 +34,7 @@ use crate::{
         Fence,
         attempts::{Ending, Reply},
     },
-    engine::yield_to_shutdown,
+    engine::{InCaller, LOOK, STALLED, Stopped, work_is_gone, yield_to_shutdown},
     key::Key,
     middleware::{
         body::{
@@ -57,7 +59,7 @@ const CHECK: Duration = Duration::from_secs(1);
 const SLOW_DETACHED_WRITE: Duration = Duration::from_secs(5);
 
 /// A body that stands still for this time is not buffered any further.
-const STALLED: Duration = Duration::from_secs(30);
+const STALLED_BODY: Duration = Duration::from_secs(30);
 
 /// The body of a response from [`Idempotency`], if the inner service returns `B`.
 pub type IdempotentBody<B> = ResponseBody<RequestBody<B>>;
@@ -79,8 +81,8 @@ pub(super) struct Config {
 
 /// The service that [`IdempotencyLayer`](super::IdempotencyLayer) makes. The inner service receives [`RequestBody`].
 ///
-/// It is always ready: the inner service becomes ready when it is called. The handler of a request with a key runs in its own task, so
-/// dropping the future of the request does not cancel it.
+/// It is always ready: the inner service becomes ready when it is called. The handler of a request with a key runs in its caller's task.
+/// If the future of the request is dropped or no longer polled, the handler continues in a task of its own.
 #[derive(Clone)]
 pub struct Idempotency<S> {
     pub(super) inner: S,
@@ -137,7 +139,7 @@ struct Admitted<B: Body> {
     may_roll_back: bool,
 }
 
-/// The task of a handler. If it outlives its client, the layers outside learn of its end, and the log of a late one.
+/// The task that waits for a handler. If the handler outlives its client, the layers outside learn of its end, and the log of a late one.
 struct HandlerTask<R: Send + 'static, E: Send + 'static> {
     config: Arc<Config>,
     outer: OuterWrites,
@@ -224,8 +226,14 @@ where
                 handler = effect.in_scopes(handler);
             }
 
-            let task = config.keys.unfinished.spawn(in_current_span(handler));
-            let error = match (HandlerTask { config, outer, running: Some((task, route)) }).join().await {
+            let (handler, poller) = InCaller::new(in_current_span(handler));
+            let task = config.keys.unfinished.spawn(watch_over(handler, config.keys.lease_ttl));
+            let mut result = pin!(HandlerTask { config, outer, running: Some((task, route)) }.join());
+            let result = poll_fn(|cx| {
+                let _ = poller.poll(cx);
+                result.as_mut().poll(cx)
+            });
+            let error = match result.await {
                 Ok(result) => return result,
                 Err(error) => error,
             };
@@ -263,6 +271,20 @@ where
         response.extensions_mut().insert(names);
     }
     Ok(response)
+}
+
+/// Returns the result of a handler that its caller polls. The handler also renews the lease, so it moves into a task if that caller
+/// stalls for a quarter of the lease at most.
+async fn watch_over<R: Send + 'static>(handler: InCaller<R>, lease: Duration) -> R {
+    let interval = LOOK.min(lease / 4 / STALLED);
+    loop {
+        match timeout(interval, poll_fn(|cx| handler.poll(cx))).await {
+            Ok(Ok(result)) => return result,
+            Ok(Err(Stopped::Panicked(panic))) => resume_unwind(panic),
+            Ok(Err(_)) => work_is_gone().await,
+            Err(_) => handler.look(STALLED),
+        }
+    }
 }
 
 async fn admit<B>(config: &Config, request: Request<B>) -> Result<Admitted<B>, Problem>
@@ -394,7 +416,7 @@ where
 /// Reads a body to its end, unless it exceeds `limit` or stalls.
 async fn buffer<B: Body<Data = Bytes>>(body: B, limit: usize) -> PartialBody<B> {
     let declared = body.size_hint().lower();
-    PartialBody::read(body, |read| (read.length().max(declared) <= limit as u64).then_some(STALLED)).await
+    PartialBody::read(body, |read| (read.length().max(declared) <= limit as u64).then_some(STALLED_BODY)).await
 }
 
 /// Returns the content and the trailers of a body that was read to its end.

@@ -62,6 +62,7 @@ impl WarmUpRequest {
     /// stale response: all of these would be refreshed at once.
     pub(crate) fn restrict(work: Work<StoredResponse>, call: &mut Call) -> Work<StoredResponse> {
         call.kind = CallKind::WarmUp;
+        call.stays_in_requests = false;
         call.options.wait_timeout = None;
         Box::new(|start| match start.refreshes {
             true => Box::pin(async { WorkResult::Declined }),

@@ -106,9 +106,9 @@ async fn panic_reaches_only_its_own_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn execution_continues_after_all_clients_have_left() {
+async fn execution_with_a_scope_continues_after_all_clients_have_left() {
     let calls = Calls::default();
-    let app = app(&layer().ttl(secs(60)), &calls, call_number);
+    let app = app(&layer().ttl(secs(60)).scope(|call| call), &calls, call_number);
     let leader = spawn(&app, get(URI));
     sleep(millis(500)).await;
     leader.abort();

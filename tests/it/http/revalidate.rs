@@ -4,7 +4,7 @@ use std::{collections::HashSet, time::Duration};
 
 use http::{Request, StatusCode};
 use tokio::time::{Instant, advance, sleep};
-use tower_singleflight::{BypassReason, HttpCaching, Outcome};
+use tower_singleflight::{BypassReason, HttpCaching, Outcome, SingleflightLayer};
 
 use crate::{
     fleet::Fleet,
@@ -164,11 +164,12 @@ async fn set_cookie_on_304_prevents_sharing() {
     assert!(burst.iter().all(|got| header(got, "set-cookie").is_none() || outcome(got) == Outcome::Led));
 }
 
-/// Fails if a request waits for the refresh, or if more than one refreshes.
+/// Fails if a request waits for a refresh in the background, or if more than one refreshes.
 #[tokio::test(start_paused = true)]
 async fn stale_response_is_served_during_one_refresh() {
     let lines = [("cache-control", "max-age=5, stale-while-revalidate=10")];
-    let fleet = Fleet::with_http_caching(move |_, call| respond_numbered(call, &lines));
+    let in_background = |layer: SingleflightLayer| layer.http_caching(HttpCaching::new()).scope(|call| call);
+    let fleet = Fleet::with_origin(in_background, move |_, call| respond_numbered(call, &lines));
     fleet.get(0).await.unwrap();
     sleep(secs(6)).await;
     let start = Instant::now();
@@ -204,7 +205,7 @@ async fn stale_response_replaces_errors_within_stale_if_error() {
         assert_eq!(fleet.calls.count(), 2);
         sleep(secs(5)).await;
         let stale = fleet.get(1).await;
-        assert_eq!((is_stale(&stale), header(&stale, "age")), (true, Some("13")));
+        assert_eq!((is_stale(&stale), header(&stale, "age")), (true, Some("14")), "it has run the refresh");
         sleep(secs(2)).await;
         assert_eq!(fleet.calls.count(), 3, "one request tries again after 10 s");
         sleep(secs(60)).await;

@@ -117,7 +117,8 @@ async fn limit_of_detached_requests_is_that_of_the_inner_layer() {
         for (outer, inner) in [(0, 1), (1, 0)] {
             let (calls, backend) = (Calls::default(), redis());
             let layer = |name, detached| {
-                SingleflightLayer::new(backend.clone(), name).ttl(secs(60)).limits(Limits::new().max_detached(detached))
+                let layer = SingleflightLayer::new(backend.clone(), name).ttl(secs(60)).scope(|call| call);
+                layer.limits(Limits::new().max_detached(detached))
             };
             let app = app(&calls, layer("catalog", outer), layer(name, inner));
             let client = spawn(&app, get(URI));

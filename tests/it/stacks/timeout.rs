@@ -21,11 +21,11 @@ async fn outer_timeout_ends_wait_of_one_request() {
     // The execution takes two more seconds.
     assert_eq!(burst(&stack, &["/x", "/x"]).await, [ok_after("/x #1", 2), ok_after("/x #1", 2)]);
     assert_eq!(leader.await.unwrap(), [error_after(TIMED_OUT, 3)]);
-    // No request waits for this response when it arrives, but it is cached.
+    // No request waits for this response any longer, so its execution is dropped.
     assert_eq!(burst(&stack, &["/y", "/y"]).await, [error_after(TIMED_OUT, 3), error_after(TIMED_OUT, 3)]);
     sleep(secs(1)).await;
-    assert_eq!(burst(&stack, &["/y"]).await, [ok_after("/y #2", 0)]);
-    assert_eq!(handler.calls.count(), 2);
+    assert_eq!(burst(&stack, &["/y"]).await, [error_after(TIMED_OUT, 3)]);
+    assert_eq!(handler.calls.count(), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ mod answers;
 mod faults;
 mod outer_commits;
 mod reports;
+mod tasks;
 
 use std::convert::Infallible;
 

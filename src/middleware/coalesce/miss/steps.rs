@@ -12,10 +12,10 @@ use crate::{
         body::reply_body::Reply,
         coalesce::{
             delegate::Handover,
-            early_refresh::refresh_early,
             hit::{expects_remote_hit, remote_hit},
             leader::Candidate,
             lookup::{Lookup, MAX_MOVES, MAX_VARIANT_LOOKUPS, Standby, lookup},
+            own_refresh::refresh,
             queued::Exit,
             ranges::part_index::PartRequest,
             respond::{bad_gateway, not_modified_if_matches, stored_to_response, with_outcome},
@@ -185,8 +185,7 @@ impl<'a> Miss<'a> {
         if let Some(scope) = &config.scope {
             work = scope.around(work);
         }
-        let own_refresh = config.refreshes_in_request().then(OwnRefresh::default);
-        let call = Call { ancestors, own_refresh, ..config.call(self.started) };
+        let call = Call { ancestors, own_refresh: config.own_refresh(), ..config.call(self.started) };
         (Submission { waiter: None, key: variant, call, request, own_answer: OwnAnswer(own_answer) }, work)
     }
 
@@ -234,9 +233,9 @@ impl<'a> Miss<'a> {
     /// Handles the response that a flight shares.
     async fn receive_shared(&mut self, mut submission: Submission, stored: StoredResponse, mut source: Source) -> Step {
         let context = self.context;
-        if let Source::Hit { age } = &mut source
-            && let Some(refresh) = submission.call.own_refresh.as_ref().and_then(OwnRefresh::take)
-            && let Some(own) = Box::pin(refresh_early(context, refresh, &mut submission, &stored, age)).await
+        if let Source::Hit { age } | Source::Stale { age } | Source::OutageHit { age, .. } = &mut source
+            && let Some(triggered) = submission.call.own_refresh.as_ref().and_then(OwnRefresh::take)
+            && let Some(own) = Box::pin(refresh(context, triggered, &mut submission, &stored, age)).await
         {
             return self.reply_with_own(own, Outcome::Led, None);
         }
@@ -273,7 +272,7 @@ impl<'a> Miss<'a> {
         outcome: Outcome,
         waiter: Option<WaiterHandle<StoredResponse>>,
     ) -> Step {
-        match submission.own_answer.wait().await {
+        match submission.own_response().await {
             Some(own) => self.reply_with_own(own, outcome, waiter),
             None => self.without_response(&submission),
         }
@@ -334,7 +333,7 @@ impl<'a> Miss<'a> {
         if self.request.is_some() {
             return ControlFlow::Continue(());
         }
-        ControlFlow::Break(match submission.own_answer.wait().await {
+        ControlFlow::Break(match submission.own_response().await {
             Some(own) => self.reply_with_own(own, Outcome::Led, None),
             None => Step::Break(Ok(bad_gateway())),
         })

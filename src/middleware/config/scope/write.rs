@@ -1,4 +1,4 @@
-//! The hook around a write that `IdempotencyLayer` runs in a task.
+//! The hook around a write that `IdempotencyLayer` may finish in a task.
 
 use std::{
     future::poll_fn,

@@ -1,4 +1,4 @@
-//! A hit that expires soon, and whose request runs the handler for the next response.
+//! A hit that is stale or expires soon, and whose request runs the handler for the next response.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::{
 /// Runs the refresh that a request has triggered. Returns its response if that replaces the `cached` one.
 ///
 /// Otherwise the request keeps its hit, whose `age` then includes the wait: it must not fare worse than the requests beside it.
-pub(super) async fn refresh_early(
+pub(super) async fn refresh(
     context: &Context,
-    refresh: TriggeredRefresh,
+    triggered: TriggeredRefresh,
     submission: &mut Submission,
     cached: &StoredResponse,
     age: &mut Duration,
@@ -26,7 +26,7 @@ pub(super) async fn refresh_early(
     }
 
     let started = Instant::now();
-    let answer = match refresh.start(context.engine.budget()).await {
+    let answer = match triggered.start(context.engine.budget()).await {
         Some(work) => work.until(&mut submission.own_answer.0).await,
         None => None,
     };
