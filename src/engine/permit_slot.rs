@@ -100,7 +100,7 @@ impl PermitSlot {
         if let (Some(started), Ok(runtime)) = (started, Handle::try_current())
             && !permit.is_overdrawn
         {
-            let rest = self.limiter.usual_times().dropped(name, started.elapsed());
+            let rest = self.limiter.usual_times().dropped(name, started, Instant::now());
             runtime.spawn(async move {
                 sleep(rest).await;
                 drop((permit, holder));
@@ -172,7 +172,7 @@ impl PermitGuard {
             state.is_over = true;
             if let Some(mut permit) = state.permit.take() {
                 permit.is_reported_by_flight = state.is_reported_by_flight;
-                self.slot.limiter.usual_times().finished(state.name, started.elapsed());
+                self.slot.limiter.usual_times().finished(state.name, started, Instant::now());
             }
             return output;
         }

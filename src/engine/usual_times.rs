@@ -2,20 +2,31 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::recent::Recent;
 
-/// Stands for the time of a route that has not finished an execution in this process yet.
+/// Stands for the usual time until any execution under the limit has finished in this process.
 const UNKNOWN: Duration = Duration::from_secs(2);
 
-/// The hash of the name of a route or group.
+/// Lets the estimate of work that used to answer immediately grow too.
+const LEAST_RISE: Duration = Duration::from_millis(50);
+
+/// The hash of the name of a route or group. The default stands for all work under the limit.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct WorkName(u64);
 
-/// An upper estimate for each name: it rises quickly and falls slowly. One outlier, such as a query that hangs, only doubles it.
+/// The estimates for one limit.
 #[derive(Default)]
-pub(super) struct UsualTimes(Recent<WorkName, Duration, 1024>);
+pub(super) struct UsualTimes(Recent<WorkName, Estimate, 1024>);
+
+/// An upper estimate: it rises quickly, and falls slowly.
+#[derive(Clone, Copy)]
+struct Estimate {
+    time: Duration,
+    raised: Instant,
+}
 
 impl WorkName {
     pub(super) fn new(name: &str) -> Self {
@@ -24,31 +35,49 @@ impl WorkName {
 }
 
 impl UsualTimes {
-    pub(super) fn finished(&self, name: WorkName, time: Duration) {
-        let mut times = self.0.lock();
-        let Some(mut usual) = times.get_mut(&name) else { return times.insert(name, time) };
-        *usual = if time > *usual { time.min(doubled(*usual)) } else { *usual - (*usual - time) / 16 };
+    pub(super) fn finished(&self, name: WorkName, started: Instant, now: Instant) {
+        let time = now - started;
+        let mut estimates = self.0.lock();
+        for name in [name, WorkName::default()] {
+            let mut estimate = estimates.get(&name).copied().unwrap_or(Estimate { time, raised: started });
+            match estimate.time.checked_sub(time) {
+                Some(excess) => estimate.time -= excess / 16,
+                None => estimate.raise(time, started, now),
+            }
+            estimates.insert(name, estimate);
+        }
     }
 
-    /// Notes that an execution was dropped at this `age`. Returns for how much longer its query probably runs.
-    pub(super) fn dropped(&self, name: WorkName, age: Duration) -> Duration {
-        let mut times = self.0.lock();
-        let usual = times.get(&name).copied().unwrap_or(UNKNOWN);
+    /// Notes that an execution is dropped. Returns for how much longer its query probably runs.
+    pub(super) fn dropped(&self, name: WorkName, started: Instant, now: Instant) -> Duration {
+        let mut estimates = self.0.lock();
+        let known = estimates.get(&name).or_else(|| estimates.get(&WorkName::default())).copied();
+        let mut estimate = known.unwrap_or(Estimate { time: UNKNOWN, raised: started });
+
         // Equal queries differ a little.
-        let expected = usual + usual / 8;
-        if age < expected {
-            return expected - age;
+        let expected = estimate.time + estimate.time / 8;
+        if now < started + expected {
+            return started + expected - now;
         }
 
         // If the database has become slower than all clients' patience, no execution finishes, and only this can raise the estimate.
-        times.insert(name, doubled(usual));
+        estimate.raise(Duration::MAX, started, now);
+        estimates.insert(name, estimate);
         expected
     }
 }
 
-/// The estimate of a route that used to answer immediately must be able to grow too.
-fn doubled(usual: Duration) -> Duration {
-    (2 * usual).max(Duration::from_millis(50))
+impl Estimate {
+    /// Rises towards `time`, but at most doubles. Executions that were running at the last rise cannot cause another large one. Otherwise
+    /// ten queries that a pause of the database has delayed together would multiply the estimate by a thousand.
+    fn raise(&mut self, time: Duration, started: Instant, now: Instant) {
+        let doubled = (2 * self.time).max(LEAST_RISE);
+        if time <= self.time + self.time / 2 {
+            self.time = time;
+        } else if started >= self.raised {
+            *self = Self { time: time.min(doubled), raised: now };
+        }
+    }
 }
 
 #[cfg(test)]
@@ -57,28 +86,42 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Fails if a fast route shortens the time of a slow one, or if one hung query makes each later departure block a permit for long.
-    #[test]
-    fn estimate_is_kept_for_each_name_and_resists_an_outlier() {
+    #[tokio::test(start_paused = true)]
+    async fn route_has_its_own_time_or_else_that_of_the_limit() {
         let times = UsualTimes::default();
-        let [slow, fast] = ["/reports", "/products"].map(WorkName::new);
-        assert_eq!(times.dropped(slow, 250 * MS), 2000 * MS);
+        let [slow, fast, new] = ["/reports", "/products", "/search"].map(WorkName::new);
+        let start = Instant::now();
+        assert_eq!(times.dropped(slow, start, start + 250 * MS), 2000 * MS);
 
-        times.finished(slow, 800 * MS);
-        times.finished(fast, 80 * MS);
-        assert_eq!([slow, fast].map(|name| times.dropped(name, 50 * MS)), [850 * MS, 40 * MS]);
-
-        times.finished(fast, 30_000 * MS);
-        assert_eq!(times.dropped(fast, Duration::ZERO), 180 * MS);
+        times.finished(slow, start, start + 800 * MS);
+        times.finished(fast, start, start + 160 * MS);
+        let rests = [slow, fast, new].map(|name| times.dropped(name, start, start + 50 * MS));
+        assert_eq!(rests, [850 * MS, 130 * MS, 805 * MS]);
     }
 
-    #[test]
-    fn estimate_outgrows_the_patience_of_clients_if_nothing_finishes() {
+    /// Fails if one pause of the database makes each later departure block a permit for long.
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_outliers_only_double_the_estimate() {
         let times = UsualTimes::default();
         let name = WorkName::new("/products");
-        times.finished(name, 80 * MS);
+        let start = Instant::now();
+        times.finished(name, start, start + 80 * MS);
 
-        let rests: Vec<_> = (0..4).map(|_| times.dropped(name, 300 * MS)).collect();
-        assert_eq!(rests, [90 * MS, 180 * MS, 60 * MS, 60 * MS]);
+        for _ in 0..5 {
+            times.dropped(name, start, start + 7000 * MS);
+            times.finished(name, start, start + 7000 * MS);
+        }
+        assert_eq!(times.dropped(name, start, start), 180 * MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn estimate_outgrows_the_patience_of_clients_if_nothing_finishes() {
+        let times = UsualTimes::default();
+        let name = WorkName::new("/products");
+        let start = Instant::now();
+        times.finished(name, start, start + 80 * MS);
+
+        let rest = |second: u32| times.dropped(name, start + second * 1000 * MS, start + (second * 1000 + 300) * MS);
+        assert_eq!([1, 2, 3, 4].map(rest), [90 * MS, 180 * MS, 60 * MS, 60 * MS]);
     }
 }

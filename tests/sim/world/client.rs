@@ -13,7 +13,7 @@ use tower::{BoxError, ServiceExt, util::BoxCloneService};
 use crate::{
     clock,
     feature::Feature::WriteExtensions,
-    handler::EXECUTION,
+    handler::{EXECUTION, TENANT},
     history::{End, Head},
     page::{Content, Page},
     traffic::{Action, Pace, Visit},
@@ -47,7 +47,7 @@ pub struct Client {
 
 impl Client {
     pub async fn run(self, service: Service) {
-        let end = match service.oneshot(self.request()).await {
+        let end = match TENANT.scope(self.visit.page, service.oneshot(self.request())).await {
             Ok(response) => self.receive(response).await,
             Err(_) => End::Error,
         };

@@ -157,6 +157,10 @@ features! {
     Freeze = 8,
     /// One replica is killed, and restarted later.
     Kill = 8,
+
+    // A seed draws each feature by its position, so new ones come last.
+    /// The layer carries the tenant into tasks, and so keeps reads running after their clients have left.
+    Scope = 15,
 }
 
 impl Feature {

@@ -31,6 +31,11 @@ use crate::{
 /// `verify` ignores a header with this name. Under another name, each page would seem to have a nonce.
 pub const EXECUTION: &str = "x-runtime";
 
+tokio::task_local! {
+    /// Outer middleware derives this from the request. Each page belongs to a tenant of its own.
+    pub static TENANT: Page;
+}
+
 /// Runs the handler for a request on a process. `cache` is the handle of its layer.
 pub async fn handle(
     world: Arc<World>,
@@ -39,6 +44,7 @@ pub async fn handle(
     cache: Option<Handle>,
 ) -> io::Result<Response<PageBody>> {
     let running = Running::start(world, process, request);
+    running.read_tenant();
     if let Some(length) = running.suffer(HungExecution) {
         running.update(|execution| execution.has_hung = true);
         sleep(clock::duration(length)).await;
@@ -47,6 +53,7 @@ pub async fn handle(
     let reply = running.world.state().database.send(running.id, running.visit);
     let result = reply.await.expect("the database answers each query");
     running.update(|execution| execution.head_at = Some(clock::now()));
+    running.read_tenant();
 
     let response = Response::builder().header(EXECUTION, running.id);
     if result.is_err() {
@@ -77,6 +84,7 @@ impl Running {
             process,
             start: clock::now(),
             has_hung: false,
+            has_lost_tenant: false,
             read_at: None,
             left_database: None,
             head_at: None,
@@ -90,6 +98,10 @@ impl Running {
 
     fn update(&self, change: impl FnOnce(&mut Execution)) {
         change(&mut self.world.state().history.executions[self.id]);
+    }
+
+    fn read_tenant(&self) {
+        self.update(|execution| execution.has_lost_tenant |= TENANT.try_get().ok() != Some(execution.page));
     }
 
     fn finish(&self, finish: Finish) {

@@ -71,6 +71,8 @@ pub struct Execution {
     pub process: usize,
     pub start: Ms,
     pub has_hung: bool,
+    /// Before or after its query, it has not found the tenant of its page in the task-local value.
+    pub has_lost_tenant: bool,
     /// The time at which its query began to run. It sees the changes that are visible by then.
     pub read_at: Option<Ms>,
     /// The time at which its query ended, or was dropped from the queue.

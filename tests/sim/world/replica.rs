@@ -23,7 +23,7 @@ use crate::{
     client::{AnyBody, Client, RequestId, Service, request_id},
     clock::{self, Ms, duration},
     feature::Feature::*,
-    handler::handle,
+    handler::{TENANT, handle},
     ladder,
     scenario::Scenario,
     world::World,
@@ -164,6 +164,9 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
     // Redis invalidates the key of a URI in another way than the default key, which is a variant of it.
     if scenario.seed.is_multiple_of(2) {
         layer = layer.key(trust_vary);
+    }
+    if scenario.has(Scope) {
+        layer = layer.scope(|call| TENANT.scope(TENANT.get(), call));
     }
     if scenario.has(MaxAge) {
         layer = layer.http_caching(HttpCaching::new());

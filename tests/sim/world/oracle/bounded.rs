@@ -34,7 +34,9 @@ fn limit_exceeded(evidence: &Evidence<'_>) -> Option<Violation> {
         let span = misses[0].start..now;
         let once_more =
             |kind: fn(Feature) -> bool| limit * evidence.faults(kind, span.clone(), CATCH_UP).count() as u64;
+        let is_overdue = |miss: &&&Execution| miss.ended_at() <= now && miss.start + evidence.scenario.query <= now;
         let allowances = [
+            (DroppedQuery, misses.iter().filter(is_overdue).count() as u64),
             (Timeout, misses.iter().filter(|miss| evidence.follows_timeout(miss)).count() as u64),
             (Outage, once_more(Feature::disturbs_redis)),
             (LostLeader, once_more(Feature::stops_a_replica)),

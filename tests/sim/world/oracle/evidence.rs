@@ -97,6 +97,12 @@ impl<'a> Evidence<'a> {
             return end;
         }
 
+        // A dropped handler keeps its permit for as long as a slow query of its route takes, even if its own has ended sooner.
+        let is_dropped = execution.head_at.is_none() && execution.finish() == Some(Finish::Cancelled);
+        let slowdown = self.scenario.episode(Slowdown).filter(|episode| episode.span.start <= execution.ended_at());
+        let usual = 1.5 * self.scenario.query as f64 * slowdown.map_or(1.0, |episode| episode.factor);
+        let end = if is_dropped { end.max(execution.start + usual as Ms) } else { end };
+
         // In a long queue, each permit is idle for a round trip while the next key takes its lease again.
         let passed_on = end + 2 * self.scenario.redis_delay + 1;
         let stops = self

@@ -8,6 +8,7 @@ mod evidence;
 mod excuse;
 mod findings;
 mod goodput;
+mod in_requests;
 mod invalidations;
 mod lost_clients;
 mod never_silent;
@@ -64,12 +65,16 @@ pub enum Symptom {
     ExpiredStream,
     /// A write has left other rows than without the layer, has started at another time, or has not ended with its client.
     ChangedWrite,
+    /// A handler has run without the task-local value that the requests for its page have.
+    WrongTenant,
 
     // 2. Bounded.
     /// The database had more reads than `max_executions` allows.
     LimitExceeded,
     /// A task or a key remains for ever.
     Leak,
+    /// More reads have outlived their clients than without the layer.
+    HeldConnections,
 
     // 3. Never much worse than no layer.
     /// A head took more than three execution times plus a second.
@@ -123,6 +128,7 @@ pub fn violations(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
         right::check,
         rows::check,
         bounded::check,
+        in_requests::check,
         never_worse::check,
         lost_clients::check,
         goodput::check,
