@@ -1,9 +1,11 @@
 //! Four replicas request cold keys, each on two of them, from a PostgreSQL that has hardly more connections than the limit.
 //!
 //! `./test servers` prints the figures of each run. The share of busy permits depends on the machine, so no test asserts it.
+//! For the benchmark, `CLIENT_PATIENCE_MS` lets each client give up and try again. Keys may then run twice, and the limit is an estimate.
 
 use std::{
     collections::{BTreeSet, HashMap},
+    env,
     process::Stdio,
     sync::Arc,
     time::Duration,
@@ -30,6 +32,10 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// Each query starts a process of PostgreSQL, which is most of the cost. The smaller number still uses each permit 20 times.
 fn key_count() -> i32 {
     if is_whole_matrix() { 2000 } else { 400 }
+}
+
+fn client_patience() -> Option<String> {
+    env::var("CLIENT_PATIENCE_MS").ok()
 }
 
 /// A query as PostgreSQL has seen it, with times in microseconds.
@@ -90,6 +96,7 @@ async fn run(name: &str, redis: Option<String>, killed: Option<i32>) -> Run {
                 &replica.to_string(),
             ])
             .args(redis.iter().flat_map(|url| ["--redis", url]))
+            .args(client_patience().map(|time| format!("--patience-ms={time}")))
             .args(keys.map(|key| key.to_string()))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -154,8 +161,10 @@ impl Run {
 
     fn assert_each_key_ran_once_within_the_limit(&self) {
         assert_eq!(self.failed, [0; REPLICAS as usize]);
-        assert_eq!(self.queries.len(), key_count() as usize);
-        assert!(self.peak() <= LIMIT);
+        if client_patience().is_none() {
+            assert_eq!(self.queries.len(), key_count() as usize);
+            assert!(self.peak() <= LIMIT);
+        }
     }
 }
 

@@ -17,7 +17,10 @@ use axum::{
 };
 use clap::Parser;
 use sqlx::{Connection, PgConnection};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use tower::ServiceExt;
 use tower_singleflight::{SingleflightLayer, backend::Redis};
 
@@ -38,6 +41,9 @@ struct Flags {
     max_executions: usize,
     #[arg(long)]
     replica: i32,
+    /// Each client gives up after this time, and tries again.
+    #[arg(long)]
+    patience_ms: Option<u64>,
     keys: Vec<i32>,
 }
 
@@ -57,7 +63,7 @@ async fn query(postgres: &str, key: i32, replica: i32) -> sqlx::Result<String> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
-    let Flags { postgres, redis, max_executions, replica, keys } = Flags::parse();
+    let Flags { postgres, redis, max_executions, replica, patience_ms, keys } = Flags::parse();
     let page =
         async move |Path(key)| query(&postgres, key, replica).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR);
     let mut app = Router::new().route("/{key}", get(page));
@@ -72,11 +78,16 @@ async fn main() -> Result<(), BoxError> {
     println!("ready");
     read_line().await??;
 
+    let patience = patience_ms.map_or(Duration::MAX, Duration::from_millis);
     for key in keys {
-        let request = Request::get(format!("/{key}")).header("host", "shop.test").body(Body::empty())?;
-        let response = app.clone().oneshot(request);
+        let app = app.clone();
         tokio::spawn(async move {
-            let Ok(response) = response.await;
+            let response = loop {
+                let request = Request::get(format!("/{key}")).header("host", "shop.test").body(Body::empty());
+                if let Ok(Ok(response)) = timeout(patience, app.clone().oneshot(request.expect("it is valid"))).await {
+                    break response;
+                }
+            };
             let status = response.status().as_u16();
             let body = to_bytes(response.into_body(), 100).await.expect("the body is whole");
             println!("{status} {}", String::from_utf8_lossy(&body));
