@@ -15,7 +15,7 @@ use std::{
 
 use tokio::{
     runtime::Handle,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -100,9 +100,9 @@ impl PermitSlot {
         if let (Some(started), Ok(runtime)) = (started, Handle::try_current())
             && !permit.is_overdrawn
         {
-            let rest = self.limiter.usual_times().dropped(name, started, Instant::now());
+            let now = Instant::now();
             runtime.spawn(async move {
-                sleep(rest).await;
+                permit.limiter().usual_times().until_query_ends(name, started, now).await;
                 drop((permit, holder));
             });
         }

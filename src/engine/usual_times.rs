@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::recent::Recent;
 
 /// Stands for the usual time until any execution under the limit has finished in this process.
-const UNKNOWN: Duration = Duration::from_secs(2);
+const UNKNOWN: Duration = Duration::from_secs(1);
+
+/// The time between two checks whether one has.
+const RECHECK: Duration = Duration::from_millis(50);
 
 /// Lets the estimate of work that used to answer immediately grow too.
 const LEAST_RISE: Duration = Duration::from_millis(50);
@@ -48,8 +51,17 @@ impl UsualTimes {
         }
     }
 
+    /// Waits until the query of an execution that was dropped `now` has probably ended.
+    pub(super) async fn until_query_ends(&self, name: WorkName, started: Instant, now: Instant) {
+        // A replica that starts in an overload loses clients before it knows any time. It must not block their permits for long.
+        while !self.0.lock().contains_key(&WorkName::default()) && started.elapsed() < UNKNOWN {
+            sleep(RECHECK).await;
+        }
+        sleep_until(now + self.dropped(name, started, now)).await;
+    }
+
     /// Notes that an execution is dropped. Returns for how much longer its query probably runs.
-    pub(super) fn dropped(&self, name: WorkName, started: Instant, now: Instant) -> Duration {
+    fn dropped(&self, name: WorkName, started: Instant, now: Instant) -> Duration {
         let mut estimates = self.0.lock();
         let known = estimates.get(&name).or_else(|| estimates.get(&WorkName::default())).copied();
         let mut estimate = known.unwrap_or(Estimate { time: UNKNOWN, raised: started });
@@ -91,7 +103,7 @@ mod tests {
         let times = UsualTimes::default();
         let [slow, fast, new] = ["/reports", "/products", "/search"].map(WorkName::new);
         let start = Instant::now();
-        assert_eq!(times.dropped(slow, start, start + 250 * MS), 2000 * MS);
+        assert_eq!(times.dropped(slow, start, start + 250 * MS), 875 * MS);
 
         times.finished(slow, start, start + 800 * MS);
         times.finished(fast, start, start + 160 * MS);

@@ -101,7 +101,8 @@ impl<'a> Evidence<'a> {
         let is_dropped = execution.head_at.is_none() && execution.finish() == Some(Finish::Cancelled);
         let slowdown = self.scenario.episode(Slowdown).filter(|episode| episode.span.start <= execution.ended_at());
         let usual = 1.5 * self.scenario.query as f64 * slowdown.map_or(1.0, |episode| episode.factor);
-        let end = if is_dropped { end.max(execution.start + usual as Ms) } else { end };
+        let end =
+            if is_dropped { end.max(execution.start + usual as Ms).max(self.unknown_until(execution)) } else { end };
 
         // In a long queue, each permit is idle for a round trip while the next key takes its lease again.
         let passed_on = end + 2 * self.scenario.redis_delay + 1;
@@ -110,6 +111,13 @@ impl<'a> Evidence<'a> {
             .iter()
             .filter(|(process, at)| *process == execution.process && (execution.start..=end).contains(at));
         stops.map(|(_, at)| at + NOTICE).fold(passed_on, Ms::max)
+    }
+
+    /// Returns until when the replica of a dropped execution can only guess how long its query takes.
+    fn unknown_until(&self, dropped: &Execution) -> Ms {
+        let here = self.with.executions.iter().filter(|it| it.process == dropped.process && it.head_at.is_some());
+        let first_end = here.filter(|it| self.needs_permit(self.caller(it))).map(Execution::ended_at).min();
+        first_end.unwrap_or(FOREVER).min(dropped.start + 1125)
     }
 
     /// Returns whether as many queries were waiting in the database as it was running.

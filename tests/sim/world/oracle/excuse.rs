@@ -44,7 +44,7 @@ excuses! {
     CloseCall: "A client can be lost if its request takes 80 % of its timeout even without the layer. If the layer delayed them, such losses are limited to four clients plus 10 % of all clients.",
     Background: "Without `scope`, an execution lacks task-local values if it begins after its client has a head: a refresh under the layer's `stale_while_revalidate`, a check of `verify`, or the continuation of a body.",
     Parked: "Without `scope`, each replica keeps one read whose clients have all left.",
-    DroppedQuery: "A query whose handler was dropped can exceed `n` once it has been in the database for the mean time of a query. Its permit counts as busy for 1.5 times that time.",
+    DroppedQuery: "A query whose handler was dropped can exceed `n` once it has been in the database for the mean time of a query. Its permit counts as busy for 1.5 times that time, or for up to 1.125 s until its replica has finished a miss.",
     EarlyRefresh: "A response can be refreshed after half its lifetime.",
     Check: "`verify` reruns the handler for at most twice the configured fraction of hits, plus eleven executions per replica. That includes the refill of a key that it has found outdated. The result of a check is never shared. It can report a missing invalidation if the invalidation was lost or delayed by 5 s.",
     NoRoom: "With stream budgets of a few megabytes, downloads run once per request, slow clients delay others, and `Overload::Refuse` can refuse concurrent misses.",
