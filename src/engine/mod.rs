@@ -45,6 +45,7 @@ mod recent;
 mod recent_write;
 #[expect(clippy::disallowed_methods, reason = "schedules the next refresh")]
 mod refresh_pauses;
+#[expect(clippy::disallowed_methods, reason = "measures the age of work")]
 mod relay;
 mod retries;
 mod rollout;
@@ -60,6 +61,7 @@ pub(crate) mod tests;
 #[expect(clippy::disallowed_methods, reason = "expires its entries")]
 mod uncacheable_keys;
 mod used_tags;
+#[expect(clippy::disallowed_methods, reason = "measures the age of a query")]
 mod usual_times;
 mod verdicts;
 mod waiter;

@@ -94,6 +94,11 @@ impl Parking {
         })
     }
 
+    /// Returns how old an execution of this key may become, to judge by the last ones that were dropped.
+    pub(super) fn max_age(&self, key: Digest) -> Duration {
+        self.drops_of(key).map_or(Duration::ZERO, |drops| 2 * drops.age)
+    }
+
     /// Notes that work which began at `started` is dropped.
     pub(super) fn dropped(&self, key: Digest, started: Instant, cause: DropCause) {
         let now = Instant::now();

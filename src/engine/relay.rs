@@ -3,6 +3,7 @@
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use tokio::time::Instant;
@@ -21,6 +22,9 @@ use crate::protocol::flight::CallerId;
 /// other replicas may be waiting.
 const STALLED_ALONE: u32 = 20;
 
+/// The least age at which work is dropped although requests still arrive for it.
+const HOPELESS: Duration = Duration::from_secs(10);
+
 /// Work that callers poll, as its flight sees it.
 pub(super) struct Relay<T> {
     pub(super) work: InCaller<WorkResult<T>>,
@@ -29,13 +33,26 @@ pub(super) struct Relay<T> {
     started: Instant,
     /// The newest caller to whom the work was offered since it has stalled.
     offered: CallerId,
+    /// The last two heirs after departures, the older one first. Zero stands for none.
+    heirs: [CallerId; 2],
+    /// The age from which it counts as hung if clients keep giving up on it. Set when its leader leaves.
+    max_age: Option<Duration>,
     /// Completes when parked work must be dropped.
     parked: Option<Pin<Box<dyn Future<Output = DropCause> + Send>>>,
 }
 
 impl<T: Send + 'static> Relay<T> {
     pub(super) fn new(work: InCaller<WorkResult<T>>, leader: CallerId, started: Instant) -> Self {
-        Self { work, next_look: started + LOOK, leader, started, offered: 0, parked: None }
+        Self {
+            work,
+            next_look: started + LOOK,
+            leader,
+            started,
+            offered: 0,
+            heirs: [0; 2],
+            max_age: None,
+            parked: None,
+        }
     }
 
     pub(super) fn look(&mut self, now: Instant, others_wait: bool) {
@@ -59,6 +76,10 @@ impl<T: Send + 'static> Relay<T> {
             Need::Nothing => self.offered = 0,
             Need::Stalled(STALLED_ALONE..) => return Poll::Ready(()),
             Need::Stalled(_) => self.offer_to_all(flight),
+            Need::Heir { has_pollers: false } if self.parked.is_none() && self.is_hopeless(flight) => {
+                flight.table.parking.dropped(flight.key.digest(), self.started, DropCause::Unwanted);
+                return Poll::Ready(());
+            }
             Need::Heir { has_pollers } => {
                 self.offered = 0;
                 if !self.offer_to_newest(flight) && !has_pollers {
@@ -72,6 +93,19 @@ impl<T: Send + 'static> Relay<T> {
         Poll::Pending
     }
 
+    /// Returns whether one request after another has given up on old work, and no more patient one waits for it.
+    ///
+    /// A query can hang, and so can its hedge. On a hot key there is always another request to take over, so a timeout outside the layer
+    /// would never end them. If the work was merely slow, the next execution gets twice as long.
+    fn is_hopeless(&mut self, flight: &TableFlight<T>) -> bool {
+        let max_age =
+            self.max_age.get_or_insert_with(|| flight.table.parking.max_age(flight.key.digest()).max(HOPELESS));
+        let [earlier_heir, _] = self.heirs;
+        earlier_heir > 0
+            && self.started.elapsed() >= *max_age
+            && flight.state().waiters.values_up_to(earlier_heir).next().is_none()
+    }
+
     /// Offers the work to the newest request that waits, which has the most time left. Returns `false` if there is none.
     fn offer_to_newest(&mut self, flight: &LocalFlight<T>) -> bool {
         let mut state = flight.state();
@@ -82,6 +116,7 @@ impl<T: Send + 'static> Relay<T> {
         drop(state);
 
         self.parked = None;
+        self.heirs = [self.heirs[1], heir];
         sender.send(self.work.offer(heir));
         true
     }

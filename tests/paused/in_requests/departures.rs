@@ -99,3 +99,43 @@ async fn hedge_whose_client_leaves_costs_the_leader_nothing() {
     })
     .await;
 }
+
+/// Sends a client with a timeout of a second every 100 ms, and returns after how many seconds the first one that is served has arrived.
+async fn seconds_until_served(shop: &Shop, replicas: usize) -> usize {
+    let mut clients = Vec::new();
+    for client in 0..450 {
+        clients.push(shop.get(client % replicas, "a", SECOND));
+        sleep(SECOND / 10).await;
+    }
+    answers(clients).await.iter().position(Option::is_some).expect("a client is served") / 10
+}
+
+/// Fails if the clients of a hot page pass a hung query and its hung hedge to each other until `max_work`.
+#[tokio::test(start_paused = true)]
+async fn hot_page_recovers_from_two_hung_executions_after_ten_seconds() {
+    for replicas in [1, 2] {
+        on_both(async |backends| {
+            let hangs_twice = |_, execution| page_after(if execution < 2 { HANGS } else { MOMENT }, execution);
+            let shop = Shop::new(backends, |layer| layer, hangs_twice);
+            assert!((9..=12).contains(&seconds_until_served(&shop, replicas).await));
+            assert_eq!(shop.held(), 0);
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_hot_page_gets_more_time_and_is_never_dropped_under_a_patient_client() {
+    for (has_patient_client, expected) in [(true, 14..=14), (false, 24..=27)] {
+        on_both(async |backends| {
+            let shop = Shop::slow(backends, 15 * SECOND);
+            let _leader = shop.get(0, "a", SECOND);
+            sleep(MOMENT).await;
+            let _patient = has_patient_client.then(|| shop.get(0, "a", HANGS));
+
+            let seconds = seconds_until_served(&shop, 1).await;
+            assert!(expected.contains(&seconds), "{seconds} s");
+        })
+        .await;
+    }
+}
