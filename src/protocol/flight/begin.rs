@@ -8,7 +8,7 @@ use super::{
     Ancestors, Attempt, CallerAnswer, Flight, Instant, Origin, Output, Unanswered, Uncoordinated, is_refreshed_by,
     is_within,
     lead::Runners,
-    phase::{Caller, Followed, Leading, Offer, Others, Phase, Renewal},
+    phase::{Caller, Followed, Hedge, Leading, Offer, Others, Phase, Renewal},
 };
 
 /// The store rounds ages down to milliseconds. A record may therefore be this much older.
@@ -259,6 +259,11 @@ impl Flight {
             notice = Notice::Retry;
         } else if notice == Notice::Retry && self.timing.is_borrowed {
             self.failures.interrupt();
+        }
+
+        // The notice that the leader has dropped its work can overtake the answer that grants the hedge.
+        if let (Notice::Retry, Some((_, Hedge::Asked { may_inherit, .. }))) = (notice, &mut self.hedge) {
+            *may_inherit = true;
         }
 
         // The leader has no result, so only the work of an impatient caller is left, and that work may fail too.

@@ -153,12 +153,12 @@ impl Flight {
                 self.attempts
             }
         };
-        self.set_hedge(Hedge::Asked { attempt, sent: now, joins: self.joins });
+        self.set_hedge(Hedge::Asked { attempt, sent: now, joins: self.joins, may_inherit: false });
         self.outputs.push_back(Output::Hedge { attempt, fence });
     }
 
     pub(super) fn hedged(&mut self, now: Instant, attempt: Attempt, is_granted: Option<bool>) {
-        let Some((fence, Hedge::Asked { attempt: asked, sent, joins })) = self.hedge else { return };
+        let Some((fence, Hedge::Asked { attempt: asked, sent, joins, may_inherit })) = self.hedge else { return };
         if asked != attempt {
             return;
         }
@@ -181,6 +181,9 @@ impl Flight {
                 let lease = Lease { is_hedge: true, ..self.lease(attempt, fence, 0, sent) };
                 self.lead(now, Ok(lease), Others::Wait);
                 self.set_hedge(Hedge::Spent);
+                if may_inherit {
+                    self.renew(now);
+                }
             }
             None => self.set_hedge(Hedge::GivenUp),
             Some(false) => {}

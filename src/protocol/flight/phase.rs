@@ -255,6 +255,12 @@ impl Failures {
 pub(super) enum Hedge {
     GivenUp,
     Wanted,
-    Asked { attempt: Attempt, sent: Instant, joins: Joins },
+    Asked {
+        attempt: Attempt,
+        sent: Instant,
+        joins: Joins,
+        /// The leader may have left its lease to this hedge, which must then renew it immediately.
+        may_inherit: bool,
+    },
     Spent,
 }

@@ -219,8 +219,9 @@ configurations! {
     hedged: HEDGED => [HedgedHere HedgedElsewhere HedgeWon HedgeLost];
     hedged_big_records: Setup { inline: false, callers: &[(0, false), (1, false), (1, false)], ..HEDGED } => [HedgeWon HedgeLost];
     hedged_failing: Setup { outcomes: ALL, ..HEDGED_PAIR } => [HedgedElsewhere LeftTable];
-    hedged_and_dropped: Setup { outcomes: &[WorkOutcome::Value, WorkOutcome::Declined], faults: &[(&[Fault::Leave], 2)], ..HEDGED }
-        => [HedgedHere HedgeLeft HedgeWon HedgeLost];
+    hedged_and_dropped: Setup { outcomes: &[WorkOutcome::Value, WorkOutcome::Declined], faults: &[(&[Fault::Leave], 2)], ..HEDGED_PAIR }
+        => [HedgeLeft HedgeWon HedgeLost];
+    hedged_while_dropped: Setup { punctual: true, outcomes: &[WorkOutcome::Value, WorkOutcome::Declined], ..HEDGED } => [HedgedHere HedgedElsewhere TakenOver];
     hedged_poisoned: Setup { past: Past::Failures(3), callers: &[(0, false), (1, false), (1, false)], ..HEDGED } => [Poisoned HedgedHere];
     hedged_anything: Setup { faults: &[(&[Fault::Leave], 1), (ANYTHING, 1)], ..HEDGED_PAIR } => [HedgeWon Superseded];
     hedged_invalidated: Setup {
