@@ -84,7 +84,9 @@ async fn readers_are_served_while_one_query_hangs() {
         }
 
         assert_eq!(clients.join_all().await, ["200 old"; 30]);
-        assert_eq!(leader.join_all().await, ["500"]);
+        // The leader receives the result of the hedge, unless its own timeout comes first.
+        let own = leader.join_all().await;
+        assert!(own == ["500"] || gives_up && own == ["200 old"], "{own:?}");
         fleet.until_gauge("connections", 1).await;
     }
 }
