@@ -146,12 +146,13 @@ impl<T: Send + 'static> Relay<T> {
         flight: &TableFlight<T>,
         followed: impl FnOnce() -> F,
     ) -> Poll<DropCause> {
-        // Without a lease, no later request could receive the result. And a warm-up, for example, would wait without polling the work.
+        // No later request could join an early refresh, or receive a result without a lease. And a warm-up, for example, would wait
+        // without polling the work.
         let state = flight.state();
-        let has_lease = matches!(state.flight.led_under(), Some(Ok(_)));
+        let is_joinable = matches!(state.flight.led_under(), Some(Ok(_))) && !state.flight.is_early_refresh();
         let blocks_a_caller = state.waiters.values().any(|waiter| !waiter.terms.stays_in_requests);
         drop(state);
-        if !has_lease || blocks_a_caller {
+        if !is_joinable || blocks_a_caller {
             return Poll::Ready(DropCause::Unwanted);
         }
 

@@ -30,6 +30,7 @@ use super::{
     answer::Answer,
     budget::Reservation,
     execution::{Execution, TaskResult},
+    in_caller::Stopped,
     store_client::StoreClient,
     table::TableFlight,
     waiter::Waiter,
@@ -274,10 +275,14 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     ///
     /// Callers need no event: a change of the flight wakes this future, which then takes the new commands.
     fn poll_event(&mut self, cx: &mut Context<'_>, next: &Next) -> Option<Event<T>> {
+        // Before the replies, so that a request advances a parked refresh while it waits for the confirmation of the stale response.
+        if let Some(execution) = self.worker.poll_unattended(cx, &self.flight, &self.store) {
+            return Some(Event::Worked(execution, Err(Stopped::Unpolled)));
+        }
         if let Some(reply) = self.store.poll_reply(cx) {
             return Some(Event::Store(reply));
         }
-        if let Some((execution, result)) = self.worker.poll_result(cx, &self.flight, &self.store) {
+        if let Some((execution, result)) = self.worker.poll_result(cx, &self.flight) {
             return Some(Event::Worked(execution, result));
         }
         if let Some(message) = self.store.poll_message(cx) {

@@ -25,7 +25,7 @@ use crate::{
         budget::Reservation,
         call::CallKind,
         execution::{Ended, Execution, Running, TaskResult, WorkHistory},
-        in_caller::{InCaller, Stopped},
+        in_caller::InCaller,
         local_flight::{FlightState, LocalFlight},
         outage::{Copies, FlightCopies},
         own_refresh::OwnRefresh,
@@ -409,12 +409,11 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
     }
 
-    /// Returns work that has ended, or that no request polls, with its result.
+    /// Returns work that has ended, with its result.
     pub(super) fn poll_result(
         &mut self,
         cx: &mut Context<'_>,
         flight: &TableFlight<T>,
-        store: &StoreLink<T>,
     ) -> Option<(Execution<T>, TaskResult<T>)> {
         for (index, execution) in self.executions.iter_mut().enumerate() {
             if let Poll::Ready(result) = Pin::new(&mut execution.task).poll(cx) {
@@ -424,13 +423,21 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
                 return Some((self.executions.swap_remove(index), result));
             }
         }
+        None
+    }
 
-        // Of a query and its hedge, only the hedge may be parked, because the first query may hang. Nor is a refresh parked: later
-        // requests receive the stale response, so none of them would continue it.
+    /// Finds requests for work whose own request has left or stalled. Returns an execution for which the flight must wait no longer.
+    pub(super) fn poll_unattended(
+        &mut self,
+        cx: &mut Context<'_>,
+        flight: &TableFlight<T>,
+        store: &StoreLink<T>,
+    ) -> Option<Execution<T>> {
+        // Of a query and its hedge, only the hedge may be parked, because the first query may hang.
         let newest = self.executions.iter().map(|execution| (execution.started, execution.caller)).max();
         let index = self.executions.iter_mut().rposition(|execution| {
             let Running::InCaller(relay) = &mut execution.task else { return false };
-            let may_park = newest == Some((execution.started, execution.caller)) && !execution.refreshes;
+            let may_park = newest == Some((execution.started, execution.caller));
             relay.poll_unattended(cx, flight, may_park, || store.until_followed()).is_ready()
         })?;
 
@@ -444,7 +451,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
         // Work that was dropped has left its permit to its query. A stalled leader may still have it, and must not block others.
         execution.permit.iter().for_each(FlightPermit::release);
-        Some((execution, Err(Stopped::Unpolled)))
+        Some(execution)
     }
 
     /// Passes the result of an execution to the flight.

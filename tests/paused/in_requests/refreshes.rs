@@ -60,6 +60,24 @@ async fn refresh_is_dropped_with_its_request_and_backs_off() {
     .await;
 }
 
+/// Fails if a refresh that is slower than the clients' patience never finishes, and so costs one client after another its stale response.
+#[tokio::test(start_paused = true)]
+async fn requests_for_the_stale_response_advance_a_parked_refresh() {
+    on_both(async |backends| {
+        let shop = Shop::new(backends, |layer| layer, stale_soon);
+        fill(&shop).await;
+
+        let mut pages = Vec::new();
+        for _ in 0..4 {
+            pages.push(shop.get(0, "a", SECOND * 7 / 10).await.unwrap());
+            sleep(SECOND * 2 / 5).await;
+        }
+        assert_eq!(pages.iter().map(Option::is_some).collect::<Vec<_>>(), [false, false, true, true]);
+        assert_eq!((pages[3].as_deref(), shop.executions()), (Some("acme 2"), 3));
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn three_settings_refresh_in_the_background() {
     let settings: [Set; 3] =
