@@ -114,7 +114,7 @@ async fn main() -> Result<(), BoxError> {
         stopping.begin_shutdown();
     };
     axum::serve(listener, app).with_graceful_shutdown(stop).await?;
-    // Other replicas may wait for reports whose clients have left.
+    // Other replicas may wait for a report that is not stored yet.
     backend.drain(Duration::from_secs(10)).await;
     Ok(())
 }

@@ -87,7 +87,7 @@ async fn main() -> Result<(), BoxError> {
         () = sleep(Duration::from_secs(10)) => eprintln!("some requests were not answered within 10 s"),
     }
     if let Some(redis) = redis {
-        // Other servers may wait for reports whose clients have left.
+        // Other servers may wait for a report that is not stored yet.
         redis.drain(Duration::from_secs(10)).await;
     }
     Ok(())

@@ -60,7 +60,7 @@ async fn main() -> Result<(), BoxError> {
     let _ = writeln!(stdout(), "publish: curl -i -X PUT {url}/articles/7");
     axum::serve(listener, app).with_graceful_shutdown(shutdown_signal()).await?;
     if let Some(redis) = redis {
-        // Other replicas may wait for pages whose clients have left.
+        // Other replicas may wait for a page that is not stored yet.
         redis.drain(Duration::from_secs(10)).await;
     }
     Ok(())

@@ -44,9 +44,11 @@ pub async fn run(layers: [GrpcSingleflightLayer; 2], work: Duration) -> Result<(
     println!("50 calls to two servers: {} execution(s), {} ms", executions(), start.elapsed().as_millis());
 
     let mut request = hello("Grace");
-    request.set_timeout(work / 10);
-    let leader = one.say_hello(request).await.map_or_else(|status| status.code(), |_| Code::Ok);
-    let follower = two.say_hello(hello("Grace")).await?.into_inner().message;
+    request.set_timeout(work / 2);
+    let mut same_server = one.clone();
+    let (leader, follower) = tokio::join!(biased; one.say_hello(request), same_server.say_hello(hello("Grace")));
+    let leader = leader.map_or_else(|status| status.code(), |_| Code::Ok);
+    let follower = follower?.into_inner().message;
     println!("a leader with a short deadline, and a follower: {} execution(s), {leader:?}, {follower:?}", executions());
 
     for client in [one, two] {

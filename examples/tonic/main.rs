@@ -59,7 +59,7 @@ async fn main() -> Result<(), BoxError> {
         .serve_with_incoming_shutdown(incoming.with_nodelay(Some(true)), stop)
         .await?;
     if let Some(redis) = redis {
-        // Other servers may wait for greetings whose clients have left.
+        // Other servers may wait for a greeting that is not stored yet.
         redis.drain(Duration::from_secs(10)).await;
     }
     Ok(())

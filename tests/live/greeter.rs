@@ -140,20 +140,19 @@ async fn all_callers_receive_the_same_message_metadata_and_trailers() {
     assert_eq!(reply.message, "Hello, Ada!");
 }
 
-/// Fails if the work ends at the deadline of the leader.
+/// Fails if the work ends at the deadline of one of its callers.
 #[tokio::test]
-async fn work_continues_after_the_deadline_of_the_leader() {
+async fn work_continues_for_a_caller_without_a_deadline() {
     let Fleet { replicas, server } = start(LONG).await;
-    let place = &replicas[0].place;
-    // The deadline can pass before the work has begun.
-    until(1, async || {
-        let (headers, message, _) = say_hello(connect(place).await, place, &[("grpc-timeout", "500m")]).await;
-        assert_eq!((&headers["grpc-status"], message.len()), (&"4".parse().unwrap(), 0));
-        leaders(&server).await.len()
-    })
-    .await;
-
+    let place = replicas[0].place.clone();
+    let patient = place.clone();
+    tokio::spawn(async move { say_hello(connect(&patient).await, &patient, &[]).await });
+    until(1, async || leaders(&server).await.len()).await;
     let leader = leaders(&server).await;
+
+    let (headers, message, _) = say_hello(connect(&place).await, &place, &[("grpc-timeout", "500m")]).await;
+    assert_eq!((&headers["grpc-status"], message.len()), (&"4".parse().unwrap(), 0));
+
     let other = replicas[1].place.clone();
     tokio::spawn(async move { say_hello(connect(&other).await, &other, &[]).await });
     until(1, async || followers(&server).await.len()).await;

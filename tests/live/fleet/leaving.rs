@@ -1,23 +1,23 @@
 //! The leading client disconnects, or the leading process is shut down.
 
 use super::{CACHED, replies, send_all, start, within};
-use crate::support::until;
+use crate::support::{flights::leaders, until};
 
-/// The work runs in a separate task, and does not end with the request that started it.
+/// The work never ends, so only the departure of its client can free the key.
 #[tokio::test]
-async fn disconnect_of_the_leading_client_does_not_cancel_the_work() {
+async fn other_replica_leads_after_the_leading_client_has_disconnected() {
     within(async {
-        let fleet = start(2, &["--work-ms=500", CACHED]).await;
+        let fleet = start(2, &["--work-ms=3600000", CACHED]).await;
         let [leader, other] = &fleet.replicas[..] else { unreachable!() };
         let mut client = leader.client().await;
-        let _leading = client.send("/report/1").await;
+        let leading = client.send("/report/1").await;
         until(1, async || leader.executions().await).await;
-        let mut clients = other.clients(5).await;
-        let following = send_all(&mut clients, "/report/1").await;
+        let mut clients = other.clients(1).await;
+        let _following = send_all(&mut clients, "/report/1").await;
 
-        drop(client);
-        assert!(replies(following).await.iter().all(|reply| reply.report().replica == leader.name));
-        assert_eq!(fleet.executions().await, 1);
+        drop((client, leading));
+        until(1, async || other.executions().await).await;
+        until(1, async || leaders(&fleet.server).await.len()).await;
     })
     .await;
 }
@@ -26,25 +26,17 @@ async fn disconnect_of_the_leading_client_does_not_cancel_the_work() {
 #[tokio::test]
 async fn replica_answers_all_replicas_before_it_exits() {
     within(async {
-        let mut fleet = start(3, &["--work-ms=500", CACHED]).await;
-        let mut clients = fleet.replicas[2].clients(3).await;
-        for (number, leader) in fleet.replicas[..2].iter_mut().enumerate() {
-            let target = format!("/report/{number}");
-            let mut own = leader.clients(1).await;
-            let mut leading = send_all(&mut own, &target).await;
-            until(1, async || leader.executions().await).await;
-            let following = send_all(&mut clients, &target).await;
-            // Without its client, the server stops at once.
-            if number == 1 {
-                own.clear();
-                leading.clear();
-            }
+        let mut fleet = start(2, &["--work-ms=500", CACHED]).await;
+        let mut clients = fleet.replicas[1].clients(3).await;
+        let leader = &mut fleet.replicas[0];
+        let mut own = leader.clients(1).await;
+        let mut requests = send_all(&mut own, "/report/1").await;
+        until(1, async || leader.executions().await).await;
+        requests.extend(send_all(&mut clients, "/report/1").await);
 
-            leader.terminate();
-            leading.extend(following);
-            assert!(replies(leading).await.iter().all(|reply| reply.report().replica == leader.name));
-            assert!(leader.ended().await.success());
-        }
+        leader.terminate();
+        assert!(replies(requests).await.iter().all(|reply| reply.report().replica == leader.name));
+        assert!(leader.ended().await.success());
     })
     .await;
 }

@@ -107,9 +107,9 @@ async fn page_counts_no_cancelled_request_as_spared() {
     let hung: JoinSet<_> = (0..4).map(|_| get("/report/2?work_ms=3600000".into())).collect();
     browser.wait_until("document.querySelector('#flights tbody tr')?.cells[3].textContent === '3'").await;
     drop(hung);
-    // Three hits among eight requests. The hung execution has not ended, so it does not count yet.
-    browser.wait_until("document.querySelector('#spared').textContent === '37.5 %'").await;
-    browser.wait_until("document.querySelector('#layers tbody tr').cells[4].textContent === '37.5 %'").await;
+    // Of eight requests, four were cancelled, and there were two executions.
+    browser.wait_until("document.querySelector('#spared').textContent === '25.0 %'").await;
+    browser.wait_until("document.querySelector('#layers tbody tr').cells[4].textContent === '25.0 %'").await;
 }
 
 /// Publishes a report of another replica to everything that asks, until the page shows it.
