@@ -322,17 +322,22 @@ pub(crate) struct WaiterHandle<T> {
     pub(crate) flight: Arc<LocalFlight<T>>,
     pub(crate) caller: CallerId,
     messages: oneshot::Receiver<Message<T>>,
-    /// The caller polls its own work.
-    work: Option<Poller<WorkResult<T>>>,
-    /// The work of requests that have left or stalled.
-    inherited: Vec<Poller<WorkResult<T>>>,
+    /// Boxed, because most callers poll no work.
+    work: Option<Box<PolledWork<T>>>,
     /// The caller is itself the work of another flight.
     pub(crate) wait: Option<Wait>,
 }
 
+/// The work that runs within a caller.
+struct PolledWork<T> {
+    own: Option<Poller<WorkResult<T>>>,
+    /// The work of requests that have left or stalled.
+    inherited: Vec<Poller<WorkResult<T>>>,
+}
+
 impl<T> WaiterHandle<T> {
     pub(crate) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
-        Self { flight, caller, messages, work: None, inherited: Vec::new(), wait: None }
+        Self { flight, caller, messages, work: None, wait: None }
     }
 
     /// Leaves the flight with the caller's own work. Returns `None` if it has started, or if the caller was answered.
@@ -356,13 +361,17 @@ impl<T> WaiterHandle<T> {
     {
         loop {
             self.poll_own_work(cx);
-            self.inherited.retain(|work| work.poll(cx).is_pending());
+            if let Some(work) = &mut self.work {
+                work.inherited.retain(|work| work.poll(cx).is_pending());
+            }
             let answer = match ready!(Pin::new(&mut self.messages).poll(cx)) {
-                Ok(Message::Poller(work, messages)) => {
-                    if work.is_leader() {
-                        self.work = Some(work);
+                Ok(Message::Poller(poller, messages)) => {
+                    let work =
+                        self.work.get_or_insert_with(|| Box::new(PolledWork { own: None, inherited: Vec::new() }));
+                    if poller.is_leader() {
+                        work.own = Some(poller);
                     } else {
-                        self.inherited.push(work);
+                        work.inherited.push(poller);
                     }
                     self.messages = messages;
                     continue;
@@ -371,8 +380,10 @@ impl<T> WaiterHandle<T> {
                 Err(error) => Err(error),
             };
 
-            self.work.take_if(|work| !work.stays());
-            self.inherited.clear();
+            if let Some(work) = &mut self.work {
+                work.own.take_if(|own| !own.stays());
+                work.inherited.clear();
+            }
             self.wait = None;
             return Poll::Ready(answer);
         }
@@ -383,7 +394,9 @@ impl<T> WaiterHandle<T> {
     where
         T: Send + 'static,
     {
-        self.work.take_if(|work| work.poll(cx).is_ready());
+        if let Some(work) = &mut self.work {
+            work.own.take_if(|own| own.poll(cx).is_ready());
+        }
     }
 }
 

@@ -99,7 +99,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test(start_paused = true)]
-    async fn route_has_its_own_time_or_else_that_of_the_limit() {
+    async fn work_has_its_own_time_or_else_that_of_the_limit() {
         let times = UsualTimes::default();
         let [slow, fast, new] = ["/reports", "/products", "/search"].map(WorkName::new);
         let start = Instant::now();
