@@ -158,7 +158,7 @@ features! {
     /// One replica is killed, and restarted later.
     Kill = 8,
 
-    // A seed draws each feature by its position, so new ones come last.
+    // The handling of task-local values.
     /// The layer carries the tenant into tasks, and so keeps reads running after their clients have left.
     Scope = 15,
 }
