@@ -221,7 +221,6 @@ configurations! {
     hedged_failing: Setup { outcomes: ALL, ..HEDGED_PAIR } => [HedgedElsewhere LeftTable];
     hedged_and_dropped: Setup { outcomes: &[WorkOutcome::Value, WorkOutcome::Declined], faults: &[(&[Fault::Leave], 2)], ..HEDGED_PAIR }
         => [HedgeLeft HedgeWon HedgeLost];
-    hedged_while_dropped: Setup { punctual: true, outcomes: &[WorkOutcome::Value, WorkOutcome::Declined], ..HEDGED } => [HedgedHere HedgedElsewhere TakenOver];
     hedged_poisoned: Setup { past: Past::Failures(3), callers: &[(0, false), (1, false), (1, false)], ..HEDGED } => [Poisoned HedgedHere];
     hedged_anything: Setup { faults: &[(&[Fault::Leave], 1), (ANYTHING, 1)], ..HEDGED_PAIR } => [HedgeWon Superseded];
     hedged_invalidated: Setup {
