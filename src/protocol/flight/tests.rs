@@ -556,3 +556,23 @@ fn failing_work_runs_three_at_a_time_if_at_most_eight_wait() {
         assert_eq!(commands.matches("work").count(), runners, "{waiting} wait: {commands}");
     }
 }
+
+/// Fails if the short lease that a departing leader leaves to its hedge expires, because the notice came before the grant.
+#[test]
+fn hedge_renews_immediately_if_a_notice_has_overtaken_its_grant() {
+    for (meanwhile, commands) in [("wait 0", "work 1"), ("retry, follow 3", "work 1; renew 2")] {
+        let mut flight = Flight::new(Timing { hedges: true, ..TIMING });
+        let mut now = Instant::ZERO;
+        run(&mut flight, &mut now, "join 1");
+        flight.handle(now, Input::GivenUp(1, Fence(5)));
+        run(&mut flight, &mut now, "follow 1");
+        flight.handle(now, Input::RoomForHedge);
+        assert_eq!(run(&mut flight, &mut now, "wait 0"), "hedge 2 of 5");
+
+        for event in meanwhile.split(", ") {
+            run(&mut flight, &mut now, event);
+        }
+        flight.handle(now, Input::Hedged(2, Some(true)));
+        assert_eq!(run(&mut flight, &mut now, "wait 0"), commands);
+    }
+}
