@@ -11,8 +11,12 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::recent::Recent;
-use crate::{key::Digest, sync::lock};
+use super::{in_caller::LOOK, recent::Recent};
+use crate::{
+    backend::AnyBackend,
+    key::{Digest, Key},
+    sync::lock,
+};
 
 /// How long parked work waits for a request once it is ready to continue. A fair mutex or a pool may have woken it with what others need.
 const GRACE: Duration = Duration::from_secs(1);
@@ -56,14 +60,14 @@ pub(super) enum DropCause {
 impl Parking {
     /// Takes the place for work that began at `started`, or returns `None` if it must be dropped now. The future keeps the place, and
     /// completes when the work must be dropped after all.
-    pub(super) fn park<W: Future, F: Future>(
+    pub(super) fn park<W: Future>(
         &self,
-        key: Digest,
+        backend: &AnyBackend,
+        key: &Key,
         started: Instant,
         woken: W,
-        followed: F,
-    ) -> Option<impl Future<Output = DropCause> + use<W, F>> {
-        let Drops { age, yields, .. } = self.drops_of(key)?;
+    ) -> Option<impl Future<Output = DropCause> + use<W>> {
+        let Drops { age, yields, .. } = self.drops_of(key.digest())?;
         let until = started + 2 * age;
         if until <= Instant::now() {
             return None;
@@ -82,10 +86,14 @@ impl Parking {
             woken.await;
             sleep(if is_yielding { GRACE } else { LONG_GRACE }).await;
         };
+        let backend = backend.clone();
+        let key = key.clone();
         Some(async move {
             select! {
                 biased;
-                _ = followed, if is_yielding => return DropCause::WantedElsewhere,
+                // A drain would wait for it in vain, and if that times out, the other replicas take this one for a crashed writer.
+                () = backend.process_state().until_stopping() => {}
+                () = until_followed(&backend, &key), if is_yielding => return DropCause::WantedElsewhere,
                 _ = evicted => {}
                 () = is_ignored => {}
                 () = sleep_until(until) => {}
@@ -117,5 +125,12 @@ impl Parking {
 
     fn drops_of(&self, key: Digest) -> Option<Drops> {
         self.drops.lock_if_used()?.get(&key).copied().filter(|drops| drops.last.elapsed() < MEMORY)
+    }
+}
+
+/// Completes once another replica has followed the flight of `key`.
+async fn until_followed(backend: &AnyBackend, key: &Key) {
+    while !matches!(backend.extras().is_followed(key).await, Ok(true)) {
+        sleep(LOOK).await;
     }
 }

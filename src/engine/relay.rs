@@ -16,7 +16,7 @@ use super::{
     table::TableFlight,
     waiter::Waiter,
 };
-use crate::protocol::flight::CallerId;
+use crate::{backend::AnyBackend, protocol::flight::CallerId};
 
 /// The number of looks after which a flight stops waiting for a stalled caller if no other caller of this process steps in. Callers on
 /// other replicas may be waiting.
@@ -63,14 +63,12 @@ impl<T: Send + 'static> Relay<T> {
     }
 
     /// Passes the work on if its request has left or stalled. Ready when the flight must no longer wait for it.
-    ///
-    /// The future of `followed` completes once another replica waits for the flight.
-    pub(super) fn poll_unattended<F: Future + Send + 'static>(
+    pub(super) fn poll_unattended(
         &mut self,
         cx: &mut Context<'_>,
         flight: &TableFlight<T>,
+        backend: &AnyBackend,
         may_park: bool,
-        followed: impl FnOnce() -> F,
     ) -> Poll<()> {
         match self.work.need(cx) {
             Need::Nothing => self.offered = 0,
@@ -84,7 +82,7 @@ impl<T: Send + 'static> Relay<T> {
                 self.offered = 0;
                 if !self.offer_to_newest(flight) && !has_pollers {
                     let cause =
-                        if may_park { ready!(self.poll_parked(cx, flight, followed)) } else { DropCause::Unwanted };
+                        if may_park { ready!(self.poll_parked(cx, flight, backend)) } else { DropCause::Unwanted };
                     flight.table.parking.dropped(flight.key.digest(), self.started, cause);
                     return Poll::Ready(());
                 }
@@ -140,12 +138,7 @@ impl<T: Send + 'static> Relay<T> {
     }
 
     /// Keeps the work parked for as long as it may be. Ready when it must be dropped.
-    fn poll_parked<F: Future + Send + 'static>(
-        &mut self,
-        cx: &mut Context<'_>,
-        flight: &TableFlight<T>,
-        followed: impl FnOnce() -> F,
-    ) -> Poll<DropCause> {
+    fn poll_parked(&mut self, cx: &mut Context<'_>, flight: &TableFlight<T>, backend: &AnyBackend) -> Poll<DropCause> {
         // No later request could join an early refresh, or receive a result without a lease. And a warm-up, for example, would wait
         // without polling the work.
         let state = flight.state();
@@ -157,7 +150,7 @@ impl<T: Send + 'static> Relay<T> {
         }
 
         if self.parked.is_none() {
-            let parked = flight.table.parking.park(flight.key.digest(), self.started, self.work.woken(), followed());
+            let parked = flight.table.parking.park(backend, &flight.key, self.started, self.work.woken());
             self.parked = parked.map(|parked| Box::pin(parked) as _);
         }
         self.parked.as_mut().map_or(Poll::Ready(DropCause::Unwanted), |parked| parked.as_mut().poll(cx))

@@ -8,7 +8,6 @@ use super::{
     admission::Queueing,
     answer::{MissedRead, StoredValue},
     execution::Ended,
-    in_caller::LOOK,
     limiter::CarriedReport,
     local_flight::AskedLease,
     patience::within_budget,
@@ -336,15 +335,8 @@ impl<T: Send + 'static> StoreClient<T> {
         })
     }
 
-    /// Completes once another replica has followed the flight that this one leads.
-    pub(super) fn until_followed(&self) -> impl Future<Output = ()> + Send + use<T> {
-        let backend = self.backend.clone();
-        let key = self.key.clone();
-        async move {
-            while !matches!(backend.extras().is_followed(&key).await, Ok(true)) {
-                sleep(LOOK).await;
-            }
-        }
+    pub(super) fn backend(&self) -> &AnyBackend {
+        &self.backend
     }
 
     /// Asks for the hedge of the flight with this fence.

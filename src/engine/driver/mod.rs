@@ -276,7 +276,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     /// Callers need no event: a change of the flight wakes this future, which then takes the new commands.
     fn poll_event(&mut self, cx: &mut Context<'_>, next: &Next) -> Option<Event<T>> {
         // Before the replies, so that a request advances a parked refresh while it waits for the confirmation of the stale response.
-        if let Some(execution) = self.worker.poll_unattended(cx, &self.flight, &self.store) {
+        if let Some(execution) = self.worker.poll_unattended(cx, &self.flight, self.store.backend()) {
             return Some(Event::Worked(execution, Err(Stopped::Unpolled)));
         }
         if let Some(reply) = self.store.poll_reply(cx) {

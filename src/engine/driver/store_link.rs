@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::action::StoreCommand;
 use crate::{
-    backend::{Fence, Found, Lifetimes, Notice, Renewed, Watch},
+    backend::{AnyBackend, Fence, Found, Lifetimes, Notice, Renewed, Watch},
     engine::{
         answer::StoredValue,
         call::CallKind,
@@ -96,9 +96,8 @@ impl<T: Send + 'static> StoreLink<T> {
         self.client.is_answering(Duration::ZERO)
     }
 
-    /// See [`StoreClient::until_followed`].
-    pub(super) fn until_followed(&self) -> impl Future<Output = ()> + Send + use<T> {
-        self.client.until_followed()
+    pub(super) fn backend(&self) -> &AnyBackend {
+        self.client.backend()
     }
 
     /// Stops receiving messages until the next begin.

@@ -15,10 +15,9 @@ use super::{
     hedge::{Hedge, Room, as_hedge},
     queue::Queue,
     results::Results,
-    store_link::StoreLink,
 };
 use crate::{
-    backend::{Ledger, Notice, Tag, Use, Written},
+    backend::{AnyBackend, Ledger, Notice, Tag, Use, Written},
     engine::{
         answer::{Start, StoredValue, WorkResult},
         batch::BatchPlace,
@@ -431,14 +430,14 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         &mut self,
         cx: &mut Context<'_>,
         flight: &TableFlight<T>,
-        store: &StoreLink<T>,
+        backend: &AnyBackend,
     ) -> Option<Execution<T>> {
         // Of a query and its hedge, only the hedge may be parked, because the first query may hang.
         let newest = self.executions.iter().map(|execution| (execution.started, execution.caller)).max();
         let index = self.executions.iter_mut().rposition(|execution| {
             let Running::InCaller(relay) = &mut execution.task else { return false };
             let may_park = newest == Some((execution.started, execution.caller));
-            relay.poll_unattended(cx, flight, may_park, || store.until_followed()).is_ready()
+            relay.poll_unattended(cx, flight, backend, may_park).is_ready()
         })?;
 
         let execution = self.executions.swap_remove(index);

@@ -114,3 +114,18 @@ async fn hung_key_loses_the_place_to_a_slow_one() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn drain_does_not_wait_for_parked_work() {
+    on_both(async |backends| {
+        let stopping = backends[0].clone();
+        let shop = Shop::slow(backends, HANGS);
+        shop.give_up(0, "a", 20 * SECOND).await;
+        shop.give_up(0, "a", SECOND).await;
+        assert_eq!(shop.held(), 1);
+
+        takes(..SECOND, stopping.drain(10 * SECOND)).await;
+        assert_eq!(shop.held(), 0);
+    })
+    .await;
+}
