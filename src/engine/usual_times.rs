@@ -16,6 +16,9 @@ const RECHECK: Duration = Duration::from_millis(50);
 /// Lets the estimate of work that used to answer immediately grow too.
 const LEAST_RISE: Duration = Duration::from_millis(50);
 
+/// The longest time for which a query is assumed to run on in a slowdown.
+const LONGEST_REST: Duration = Duration::from_secs(2);
+
 /// The hash of the name of a route or group. The default stands for all work under the limit.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct WorkName(u64);
@@ -29,6 +32,17 @@ pub(super) struct UsualTimes(Recent<WorkName, Estimate, 1024>);
 struct Estimate {
     time: Duration,
     raised: Instant,
+    /// The start of the newest execution that has taken no longer than expected.
+    last_usual: Option<Instant>,
+    slowdown: Option<Slowdown>,
+}
+
+/// A guess for a database that has become slower than all clients' patience, so that no execution finishes to correct the estimate.
+#[derive(Clone, Copy)]
+struct Slowdown {
+    time: Duration,
+    /// The start of the first execution since then that has taken no longer than expected. The guess still holds for older ones.
+    ended: Option<Instant>,
 }
 
 impl WorkName {
@@ -42,7 +56,13 @@ impl UsualTimes {
         let time = now - started;
         let mut estimates = self.0.lock();
         for name in [name, WorkName::default()] {
-            let mut estimate = estimates.get(&name).copied().unwrap_or(Estimate { time, raised: started });
+            let mut estimate = estimates.get(&name).copied().unwrap_or(Estimate::new(time, started));
+            if time <= estimate.expected() && Some(started) > estimate.last_usual {
+                estimate.last_usual = Some(started);
+                if let Some(slowdown) = &mut estimate.slowdown {
+                    slowdown.ended.get_or_insert(started);
+                }
+            }
             match estimate.time.checked_sub(time) {
                 Some(excess) => estimate.time -= excess / 16,
                 None => estimate.raise(time, started, now),
@@ -64,22 +84,33 @@ impl UsualTimes {
     fn dropped(&self, name: WorkName, started: Instant, now: Instant) -> Duration {
         let mut estimates = self.0.lock();
         let known = estimates.get(&name).or_else(|| estimates.get(&WorkName::default())).copied();
-        let mut estimate = known.unwrap_or(Estimate { time: UNKNOWN, raised: started });
+        let mut estimate = known.unwrap_or(Estimate::new(UNKNOWN, started));
+        let age = now - started;
+        let expected = estimate.expected();
 
-        // Equal queries differ a little.
-        let expected = estimate.time + estimate.time / 8;
-        if now < started + expected {
-            return started + expected - now;
+        // If a later execution has finished as usual, this one is an outlier, such as a query that hangs.
+        if age >= expected && estimate.last_usual <= Some(started) {
+            let earlier = estimate.slowdown.filter(|it| it.ended.is_none()).map_or(Duration::ZERO, |it| it.time);
+            estimate.slowdown = Some(Slowdown { time: earlier.max(age + age.min(LONGEST_REST / 2)), ended: None });
+            estimates.insert(name, estimate);
         }
 
-        // If the database has become slower than all clients' patience, no execution finishes, and only this can raise the estimate.
-        estimate.raise(Duration::MAX, started, now);
-        estimates.insert(name, estimate);
-        expected
+        let slowdown = estimate.slowdown.filter(|it| it.ended.is_none_or(|ended| started < ended));
+        let guess = slowdown.map_or(Duration::ZERO, |it| it.time.saturating_sub(age).min(LONGEST_REST));
+        guess.max(if age < expected { expected - age } else { expected })
     }
 }
 
 impl Estimate {
+    fn new(time: Duration, started: Instant) -> Self {
+        Self { time, raised: started, last_usual: None, slowdown: None }
+    }
+
+    /// Equal queries differ a little.
+    fn expected(&self) -> Duration {
+        self.time + self.time / 8
+    }
+
     /// Rises towards `time`, but at most doubles. Executions that were running at the last rise cannot cause another large one. Otherwise
     /// ten queries that a pause of the database has delayed together would multiply the estimate by a thousand.
     fn raise(&mut self, time: Duration, started: Instant, now: Instant) {
@@ -87,7 +118,8 @@ impl Estimate {
         if time <= self.time + self.time / 2 {
             self.time = time;
         } else if started >= self.raised {
-            *self = Self { time: time.min(doubled), raised: now };
+            self.time = time.min(doubled);
+            self.raised = now;
         }
     }
 }
@@ -120,20 +152,24 @@ mod tests {
         times.finished(name, start, start + 80 * MS);
 
         for _ in 0..5 {
-            times.dropped(name, start, start + 7000 * MS);
             times.finished(name, start, start + 7000 * MS);
         }
         assert_eq!(times.dropped(name, start, start), 180 * MS);
     }
 
+    /// Fails if a slowdown returns permits early, or if its guess outlasts it or follows from a single query that hangs.
     #[tokio::test(start_paused = true)]
-    async fn estimate_outgrows_the_patience_of_clients_if_nothing_finishes() {
+    async fn slowdown_holds_for_the_executions_that_began_in_it() {
         let times = UsualTimes::default();
         let name = WorkName::new("/products");
         let start = Instant::now();
-        times.finished(name, start, start + 80 * MS);
+        let finish = |at: u32| times.finished(name, start + at * MS, start + (at + 80) * MS);
+        let rest = |at: u32, age: u32| times.dropped(name, start + at * MS, start + (at + age) * MS).as_millis();
 
-        let rest = |second: u32| times.dropped(name, start + second * 1000 * MS, start + (second * 1000 + 300) * MS);
-        assert_eq!([1, 2, 3, 4].map(rest), [90 * MS, 180 * MS, 60 * MS, 60 * MS]);
+        finish(500);
+        assert_eq!(rest(0, 1000), 90, "a later execution has finished");
+        assert_eq!([rest(2000, 1000), rest(3000, 50)], [1000, 1950]);
+        finish(4000);
+        assert_eq!([rest(3900, 500), rest(4500, 50)], [1500, 40]);
     }
 }
