@@ -205,6 +205,11 @@ impl<R> InCaller<R> {
         Poller { slot: Arc::clone(&self.0), role: Role::Heir(heir) }
     }
 
+    /// Returns whether the work was woken, and has not been polled since.
+    pub(super) fn is_ready(&self) -> bool {
+        lock(&self.0.state).ready_for.is_some()
+    }
+
     pub(super) fn has_started(&self) -> bool {
         lock(&self.0.state).has_started
     }

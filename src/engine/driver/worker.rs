@@ -446,10 +446,12 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             if execution.refreshes && work.has_started() {
                 flight.table.refresh_pauses.failed(flight.key.digest(), Duration::ZERO);
             }
+            // Work that could continue waits for no query, so it needs no permit. Its age may be due to a pause of this process.
+            if work.is_ready() {
+                execution.permit.iter().for_each(FlightPermit::release);
+            }
             work.release();
         }
-        // Work that was dropped has left its permit to its query. A stalled leader may still have it, and must not block others.
-        execution.permit.iter().for_each(FlightPermit::release);
         Some(execution)
     }
 
