@@ -30,8 +30,6 @@ struct KeyData {
     primary: Option<Key>,
     /// See [`Key::with_tags`].
     tags: Option<Arc<[u64]>>,
-    /// See [`Key::with_route`].
-    route: u64,
 }
 
 /// Separates the primary key from the values of a variant. It takes the place of a length, and no part is that long.
@@ -66,13 +64,35 @@ impl Key {
     /// Panics if `value` is 4 GiB or longer.
     #[must_use]
     pub fn variant(&self, value: impl AsRef<[u8]>) -> Self {
-        let value = value.as_ref();
-        let mut canonical = Vec::with_capacity(self.canonical().len() + 2 * size_of::<u32>() + value.len());
+        self.joined_variant([value.as_ref()])
+    }
+
+    /// Returns the variant whose value consists of these pieces.
+    #[inline]
+    pub(crate) fn joined_variant<const N: usize>(&self, pieces: [&[u8]; N]) -> Self {
+        let length = pieces.iter().map(|piece| piece.len()).sum();
+        let mut canonical = Vec::with_capacity(self.canonical().len() + 2 * size_of::<u32>() + length);
         canonical.extend_from_slice(self.canonical());
         if !self.is_variant() {
             canonical.extend_from_slice(&VARIANT.to_be_bytes());
         }
-        KeyBuilder { canonical }.part(value).finish_with(Some(self))
+        canonical.extend_from_slice(&length_prefix(length));
+        for piece in pieces {
+            canonical.extend_from_slice(piece);
+        }
+        KeyBuilder { canonical }.finish_with(Some(self))
+    }
+
+    /// Returns the canonical form of what makes this key a variant. It is empty for a primary key.
+    #[cfg(feature = "admin")]
+    pub(crate) fn variant_values(&self) -> &[u8] {
+        &self.canonical()[self.primary().canonical().len()..]
+    }
+
+    /// Returns the variant of this key's primary key that has these [values](Self::variant_values), which must not be empty.
+    #[cfg(feature = "admin")]
+    pub(crate) fn with_variant_values(&self, values: &[u8]) -> Self {
+        KeyBuilder { canonical: [self.primary().canonical(), values].concat() }.finish_with(Some(self))
     }
 
     /// Sets tags that any result of this key or its variants has, even one that was stored without them. They do not identify the key.
@@ -83,19 +103,6 @@ impl Key {
 
     pub(crate) fn tags(&self) -> &[u64] {
         self.0.tags.as_deref().unwrap_or_default()
-    }
-
-    /// Sets the route on which a request asks for this key or its variants. Like the tags, it does not identify the key.
-    #[inline]
-    pub(crate) fn with_route(mut self, route: u64) -> Self {
-        if route != self.route() {
-            Arc::make_mut(&mut self.0).route = route;
-        }
-        self
-    }
-
-    pub(crate) fn route(&self) -> u64 {
-        self.0.route
     }
 
     /// Returns the memory that this key keeps alive.
@@ -212,9 +219,7 @@ impl KeyBuilder {
     /// Panics if the part is 4 GiB or longer.
     pub fn part(mut self, part: impl AsRef<[u8]>) -> Self {
         let part = part.as_ref();
-        let length = u32::try_from(part.len()).ok().filter(|length| *length != VARIANT);
-        let length = length.expect("a part of a key is 4 GiB or longer: use its hash instead");
-        self.canonical.extend_from_slice(&length.to_be_bytes());
+        self.canonical.extend_from_slice(&length_prefix(part.len()));
         self.canonical.extend_from_slice(part);
         self
     }
@@ -238,9 +243,14 @@ impl KeyBuilder {
     fn finish_with(self, parent: Option<&Key>) -> Key {
         let primary = parent.map(|parent| parent.primary().clone());
         let tags = parent.and_then(|parent| parent.0.tags.clone());
-        let route = parent.map_or(0, Key::route);
-        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary, tags, route }))
+        Key(Arc::new(KeyData { canonical: self.canonical, sha256: OnceLock::new(), primary, tags }))
     }
+}
+
+#[inline]
+fn length_prefix(length: usize) -> [u8; 4] {
+    let length = u32::try_from(length).ok().filter(|length| *length != VARIANT);
+    length.expect("a part of a key is 4 GiB or longer: use its hash instead").to_be_bytes()
 }
 
 /// A digest of a [`Key`]. It is displayed as 32 hexadecimal digits.

@@ -75,7 +75,7 @@ async fn main() -> Result<(), BoxError> {
     let by_words = singleflight.clone().key(|key| key.only_query(["q"]));
     // The handler must check no permission, because a hit skips it. Otherwise, use a `Group` after the check.
     let for_all_staff = singleflight.clone().identity(Identity::new().ignore_header("authorization"));
-    // Otherwise another build with only a `POST` on this path could serve the report to anyone.
+    // Otherwise a router without this login, as on another port, could serve the report to anyone.
     let for_all_staff = for_all_staff.key(|key| key.part("staff"));
     let staff = Router::new()
         .route("/staff/report/{id}", get(replica::report))

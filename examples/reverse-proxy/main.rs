@@ -76,6 +76,8 @@ async fn main() -> Result<(), BoxError> {
     let layer = SingleflightLayer::new(backend.clone(), NAME)
         .mode(flags.mode)
         .outgoing()
+        // The pages are the upstream's, so a new build of the proxy keeps them, also with flags that ignore credentials.
+        .build_id("any")
         // No client waits for a refresh, and a response whose clients have left is still cached. `--upstream-timeout-ms` ends both.
         .scope(|call| call)
         // On such a connection, a request without `Authorization` has a user as well.

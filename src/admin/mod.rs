@@ -49,7 +49,10 @@
 //! everything. Put it behind your own authentication, as in the example above. An internal port is not enough, because
 //! a website can reach it through an employee's browser (DNS rebinding).
 //!
-//! The purge of a path reaches every host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. Under
+//! It shows the [build](crate::SingleflightLayer::build_id) of each replica. A lookup finds the pages of this replica's build, whoever has
+//! stored them, on the routes and for the kinds of clients that this replica has served.
+//!
+//! The purge of a path reaches every build, host, query and variant, as [`invalidate_path`](crate::Handle::invalidate_path) does. Under
 //! [`own_uri`](crate::Invalidation::own_uri), a path that no rule targets is purged only for the entered query and the hosts that this
 //! replica knows, and the page names them. Patterns and paths over 8 kB are refused.
 //!

@@ -91,7 +91,7 @@ fn replicas(all: &[Received]) -> Vec<Value> {
             _ => format!("{}/{:.6}", report.name, report.id),
         };
         json!({
-            "name": name, "pid": report.pid, "id": report.id, "here": index == 0, "uptime_s": report.uptime_s,
+            "name": name, "pid": report.pid, "id": report.id, "here": index == 0, "uptime_s": report.uptime_s, "builds": report.builds,
             "connections": report.connections, "breakers": report.breakers, "missing_s": is_missing.then_some(age.as_secs()),
         })
     };

@@ -149,6 +149,11 @@ pub trait Extras: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the data ends with this process, and no other one can read it.
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     /// Notes the start of a database write. If this process disappears, other replicas purge `tag`.
     fn note_write(&self, tag: Tag) {}
 

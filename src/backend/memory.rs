@@ -350,6 +350,10 @@ impl Extras for Memory {
         true
     }
 
+    fn is_in_process(&self) -> bool {
+        true
+    }
+
     fn write_keys<'a>(
         &'a self,
         keys: &'a [Key],

@@ -58,7 +58,12 @@ impl KnownExtensions {
 
     #[inline]
     pub(crate) fn has_unknown(&self, extensions: &Extensions) -> bool {
-        has_other_than(extensions, |name| self.admits(name, extensions))
+        self.has_unknown_besides(extensions, |_| false)
+    }
+
+    #[inline]
+    pub(crate) fn has_unknown_besides(&self, extensions: &Extensions, is_covered: impl Fn(&str) -> bool) -> bool {
+        has_other_than(extensions, |name| self.admits(name, extensions) || is_covered(name))
     }
 
     /// Returns the names of the unknown types.

@@ -208,7 +208,7 @@ fn request(parts: &[Vec<u8>], cuts: u8) -> (Parts, Vec<u8>) {
 }
 
 fn request_key((head, part): &(Parts, Vec<u8>)) -> Option<Key> {
-    RequestKey::new(head, Scan::of(&head.headers))?.header("x-a").header("x-b").part(part).finish("test")
+    RequestKey::new(head, Scan::of(&head.headers))?.header("x-a").header("x-b").part(part).finish("test", None)
 }
 
 /// The canonical form of a JSON document is its own canonical form, and has the same value. A GraphQL request has the

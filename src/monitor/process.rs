@@ -3,6 +3,7 @@
 #[cfg(feature = "redis")]
 use std::sync::OnceLock;
 use std::{
+    collections::BTreeSet,
     env, fs,
     hash::{BuildHasher, RandomState},
     process,
@@ -31,6 +32,7 @@ pub(crate) struct Process {
     id: String,
     name: String,
     clock: Clock,
+    builds: Mutex<BTreeSet<String>>,
     flights: Mutex<Vec<Weak<dyn WaitingRequests>>>,
     parts: Mutex<Vec<Weak<dyn ReportPart>>>,
     shadows: Mutex<Vec<Weak<ShadowMonitor>>>,
@@ -45,6 +47,7 @@ impl Default for Process {
             id: format!("{:016x}", RandomState::new().hash_one(process::id())),
             name: host_name(),
             clock: Clock::new(),
+            builds: Mutex::default(),
             flights: Mutex::default(),
             parts: Mutex::default(),
             shadows: Mutex::default(),
@@ -65,6 +68,11 @@ impl Process {
     /// Adds a layer that has no flights.
     pub(crate) fn add_layer(&self, monitor: &Monitor) {
         self.add_part(monitor.activity());
+    }
+
+    /// Adds the build whose pages a layer shares.
+    pub(crate) fn add_build(&self, id: &str) {
+        lock(&self.builds).insert(id.to_owned());
     }
 
     /// Adds the shadow mode of a layer or a group.
@@ -102,6 +110,7 @@ impl Process {
             id: self.id.clone(),
             name: self.name.clone(),
             pid: process::id(),
+            builds: lock(&self.builds).iter().cloned().collect(),
             at_ms: self.now_ms(),
             uptime_s: self.clock.uptime().as_secs(),
             ..Report::default()

@@ -342,7 +342,7 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool, is_grpc: bool) -> String
             names => format!("the calls differed in: {names}; if the handler reads one, add it with `metadata`"),
         };
         return format!(
-            "{finding}; {calls}; if the method is personal, let `Identity::partition_by` return its user, and if each call needs its \
+            "{finding}; {calls}; if the method is personal, let `Identity::partition_by_extension` return its user, and if each call needs its \
              own reply, take it out of `methods`"
         );
     }
@@ -364,7 +364,7 @@ fn explanation(mismatch: &Mismatch<'_>, is_group: bool, is_grpc: bool) -> String
         }
     };
     format!(
-        "{finding}; {requests}; for a user in an extension set `Identity::partition_by`, and for a CSRF token or a nonce send \
+        "{finding}; {requests}; for a user in an extension set `Identity::partition_by_extension`, and for a CSRF token or a nonce send \
          `Cache-Control: private`"
     )
 }

@@ -92,11 +92,11 @@ impl VerifyMonitor {
                 "the likely causes are a method that is missing from `writes`, a write whose `PurgeTags` or rule lacks this reply, a \
                  job or another service that writes without purging (call `Handle::purge_tags` or `apply_rules` there), a reply that \
                  depends on metadata outside the key (add it with `metadata`), a task-local value that the handler lacks in the \
-                 background (set `scope`), a write that responds over 5 s after its commit, or a deploy"
+                 background (set `scope`), a write that responds over 5 s after its commit, or a deploy under one `build_id`"
             }
             Finding::Personal if is_grpc => {
                 "its replies differ between calls, so it may be personal and depend on something outside the key, and clients receive \
-                 each other's replies: let `Identity::partition_by` return the user for this method, or add what its handler reads \
+                 each other's replies: let `Identity::partition_by_extension` return the user for this method, or add what its handler reads \
                  with `metadata`; `verify` does not invalidate its entries"
             }
             Finding::Refused => {
@@ -109,12 +109,12 @@ impl VerifyMonitor {
                 "the likely causes are a job or another service that writes without purging (call `Handle::apply_rules` or \
                  `purge_tags` there), a rule that lacks this route as a target, a response that depends on something outside the key, \
                  a task-local value that the handler lacks in the background (set `scope`), a write that responds over 5 s after its \
-                 commit, or a deploy; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone"
+                 commit, or a deploy under one `build_id`; if the route is meant to lag by its TTL, set `verify(0.0)` on its clone"
             }
             Finding::Personal => {
                 "its results differ between requests, so it may be personal and depend on something outside the key, and clients \
                  receive each other's responses: stop ignoring the cookie or header that its handler reads, add it to the key, or \
-                 set `Identity::partition_by`; `verify` does not invalidate its entries"
+                 set `Identity::partition_by_extension`; `verify` does not invalidate its entries"
             }
         };
 

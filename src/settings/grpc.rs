@@ -4,7 +4,9 @@ use super::{
     fields::{With, section},
     invalidation::GrpcInvalidationSettings,
     sections::{IdentitySettings, LimitSettings, OneWaySwitch},
-    values::{Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time, TypeName},
+    values::{
+        BuildId, Code, Executions, Header, LimitSwitch, MaxSize, Method, Share, ShareOfHits, ShareOfTtl, Time, TypeName,
+    },
 };
 use crate::{
     engine::Mode,
@@ -17,12 +19,13 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `writes`, `metadata`, `share_codes` and `ignore_extensions` |
+    /// | | `build_id`, `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `max_message`; the lists `methods`, `share_streams`, `writes`, `metadata`, `share_codes` and `ignore_extensions` |
     /// | [`key`](GrpcSingleflightLayer::key) | the list `ignore_headers`; the booleans `ignore_host` and `trust_vary` |
     /// | [`invalidation`](GrpcSingleflightLayer::rule) | the boolean `expiring`; the list `rules`, each like `/shop.Prices/Set*=/shop.Prices/Get*,/shop.Cart/Total` |
     /// | `identity`, `limits` | as in [`LayerSettings`](super::LayerSettings) |
     #[derive(Clone, Debug, Default)]
     pub struct GrpcSettings {
+        build_id: Option<BuildId>,
         mode: Option<Mode>,
         shadow_sample: Option<Share>,
         verify: Option<ShareOfHits>,
@@ -82,6 +85,7 @@ impl GrpcSingleflightLayer {
             .share_streams(settings.share_streams.iter().flatten().map(|path| path.0.as_str()))
             .writes(settings.writes.iter().flatten().map(|path| path.0.as_str()))
             .metadata(settings.metadata.iter().flatten().map(|name| name.0.as_str()))
+            .with(&settings.build_id, |layer, id| layer.build_id(&id.0))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.verify, |layer, share| layer.verify(share.0))

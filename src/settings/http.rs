@@ -8,8 +8,8 @@ use super::{
     read::{Value, unexpected},
     sections::{IdentitySettings, LimitSettings, OneWaySwitch},
     values::{
-        Executions, Header, IgnoredParameter, KeptParameter, LimitSwitch, PathPattern, Share, ShareOfHits, ShareOfTtl,
-        Time, TypeName,
+        BuildId, Executions, Header, IgnoredParameter, KeptParameter, LimitSwitch, PathPattern, Share, ShareOfHits,
+        ShareOfTtl, Time, TypeName,
     },
 };
 use crate::{
@@ -22,7 +22,7 @@ section! {
     ///
     /// | section | fields |
     /// |---|---|
-    /// | | `public`, `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `negative_ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
+    /// | | `public`, `build_id`, `mode`, `shadow_sample`, `verify`, `max_executions`, `limit_bypassed`, `ttl`, `negative_ttl`, `ttl_jitter`, `stale_while_revalidate`, `settle`, `stale_if_error`, `cache_status`, `stream_followers`, `share_streams`; the list `ignore_extensions`, which a single string separates with `;` |
     /// | [`key`](RequestKey) | the lists `headers`, `ignore_headers`, `ignore_query`, `only_query`, `ignore_forwarded` and `path_patterns`; the booleans `host`, `ignore_host`, `sort_query` and `trust_vary` |
     /// | [`identity`](crate::Identity) | the lists `headers`, `ignore_headers` and `ignore_cookies`; the boolean `rfc9111_authorization` |
     /// | [`invalidation`](crate::Invalidation) | the booleans `everything` (`false` stands for `own_uri`) and `expiring`; the list [`rules`](crate::Rule), each written `[METHOD ]WRITE=TARGET,TARGET`, which a single string separates with `;` |
@@ -31,6 +31,7 @@ section! {
     #[derive(Clone, Debug, Default)]
     pub struct LayerSettings {
         public: Option<bool>,
+        build_id: Option<BuildId>,
         mode: Option<Mode>,
         shadow_sample: Option<Share>,
         verify: Option<ShareOfHits>,
@@ -116,6 +117,7 @@ impl<M> SingleflightLayer<M> {
     /// If they turn [`public`](Self::public) on for an [outgoing](Self::outgoing) layer.
     pub fn settings(self, settings: &LayerSettings) -> Self {
         self.with(&settings.public, |layer, is_on| layer.public(*is_on))
+            .with(&settings.build_id, |layer, id| layer.build_id(&id.0))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.verify, |layer, share| layer.verify(share.0))

@@ -265,6 +265,19 @@ macro_rules! named {
     };
 }
 
+/// Verbatim, because the versions `1.10` and `1.1` are different builds.
+#[derive(Clone, Debug)]
+pub(super) struct BuildId(pub(super) String);
+
+impl Value for BuildId {
+    const EXPECTED: &str = "a text such as a commit or a version";
+    const KIND: ValueKind = ValueKind::Verbatim;
+
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self(text.to_owned()))
+    }
+}
+
 named!(Header, |name| HeaderName::try_from(name).is_ok(), "a header name such as \"accept-language\"");
 named!(Cookie, is_cookie_name, "a cookie name such as \"_ga\" or \"_ga_*\"");
 named!(TypeName, is_type_name, "the full name of a type, as the log prints it, such as \"shop::Config\"");

@@ -37,7 +37,7 @@ fn cookies(names: &[&str]) -> Credentials {
     Credentials::IgnoredCookies(names.iter().map(|&name| name.to_owned()).collect())
 }
 
-/// Returns a request of each audience, with the text of its response. The first for a path has the key itself, and the others a variant.
+/// Returns a request of each audience, with the text of its response.
 fn samples() -> Vec<(Request, &'static str)> {
     let report = |credentials| get(on("/reports/{id}"), credentials, REPORT);
     vec![
@@ -67,23 +67,11 @@ pub async fn write(replica: &Replica) {
     }
 }
 
-/// Fails if the mark of an access or the name of its variant changes, or if a response reaches other audiences than when it was stored.
-pub async fn assert_open(replica: &Replica) {
-    let admitted = [
-        (get(on("/reports/{number}"), Credentials::IgnoredHeader, REPORT), "for staff"),
-        (get(on("/themes"), cookies(&["Site.Theme", "_fbp", "_g*"]), "/themes"), "with any theme"),
-        (get(on("/v2/avatars/{id}"), Credentials::Default, "/v2/avatars/7"), "of any version"),
-    ];
-    for (request, text) in samples().into_iter().chain(admitted) {
-        assert_serves(replica, &request, ("hit", text)).await;
-    }
-    assert_stay_apart(replica).await;
-}
-
-/// Fails if an audience receives the response of another one. Its own may be a miss.
+/// Fails if an audience receives a response of another build, or of another audience, or if it does not keep its own.
 pub async fn assert_stay_apart(replica: &Replica) {
+    write(replica).await;
     for (request, text) in samples() {
-        assert_eq!(replica.request(&request, &page(&[], text)).await.content.body, text, "{request:?}");
+        assert_serves(replica, &request, ("hit", text)).await;
     }
 
     let strangers = [

@@ -28,6 +28,8 @@ pub const DEFAULTS: &[Break] = &[
     allow("four paths are probes on every host", &["/healthz", "no longer cached"]),
     allow("workloads and a platform's cookies no longer bypass", &["workload identity", "key.bypass()"]),
     allow("a read whose clients have left is dropped", &[".scope(|call| call)", "abandoned reads", "early refreshes"]),
+    allow("replicas share a page only within one build", &["starts cold", "build_id"]),
+    allow("a partition exempts no undeclared extension", &["partition_by_extension", "loses its hits"]),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {

@@ -81,7 +81,7 @@ async fn assert_open(commands: &Path, fixture: Fixture) {
         journal::assert_open(&checkout, &server).await;
     }
     if fixture.has_marked_pages() {
-        nesting::assert_note_opens(&checkout).await;
+        nesting::assert_note_opens(&checkout, &server).await;
     }
     if fixture >= Fixture::Flights {
         unfinished::assert_open(&checkout).await;

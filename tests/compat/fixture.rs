@@ -11,7 +11,7 @@ pub enum Fixture {
     Idempotency,
     Rules,
     Depths,
-    /// From this one on, pages record their whole access. Earlier pages are misses.
+    /// From this one on, pages record their whole access. Earlier pages are misses even for an outgoing layer.
     Audiences,
     /// The last one of version 0.1.
     Flights,

@@ -319,11 +319,7 @@ impl<'a> MixedFleet<'a> {
     /// Fails if `b` misses a value, a job, an idempotency key or an invalidation of `a`, or serves a page of `a` wrongly.
     pub async fn stored_data_opens(&self) {
         samples::write(&self.a).await;
-        if self.has_one_version() {
-            samples::assert_open(&self.b, Fixture::Release).await;
-        } else {
-            samples::assert_open_beside_the_writer(&self.b).await;
-        }
+        samples::assert_open(&self.b, Fixture::Release).await;
     }
 
     /// Fails if a page that `a` has stored for one header answers a request to `b` with another one, or with none.

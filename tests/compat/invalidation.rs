@@ -7,7 +7,6 @@ use serde_json::json;
 use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
 use crate::{
     commands::{Command, Key, Layer, Method, Page, Request, Served, Value},
-    fixture::Fixture,
     fleet::MixedFleet,
     groups::call,
     observe::until,
@@ -316,22 +315,11 @@ pub async fn write(replica: &Replica) {
 }
 
 /// Fails if the hash of a rule's tag, a marker in the list of purges, the mark of an expired record or the times of writes change.
-pub async fn assert_open(replica: &Replica, fixture: Fixture) {
+pub async fn assert_open(replica: &Replica) {
     for (read, effect) in results(&all()) {
         // The window of a write still counts for a page that is a miss anyway.
-        let is_unchanged = read.is_value() || fixture.has_marked_pages() || matches!(effect, Settling);
+        let is_unchanged = read.is_value() || matches!(effect, Settling);
         read.assert_shows(if is_unchanged { *effect } else { Removed }, replica).await;
-    }
-}
-
-/// The same for a replica that need not find the pages.
-pub async fn assert_nothing_is_outdated(replica: &Replica) {
-    for (read, effect) in results(&all()) {
-        if read.is_value() {
-            read.assert_shows(*effect, replica).await;
-        } else if !matches!(effect, Kept) {
-            read.assert_is_current(*effect, replica).await;
-        }
     }
 }
 
@@ -362,13 +350,14 @@ pub async fn write_provisional(replica: &Replica) {
     }
 }
 
-/// Fails if the provisional mark of a record is lost, so that a cache in front could keep an outdated page for its whole `max-age`.
+/// Fails if the window of the write is lost, so that a cache in front could keep an outdated page for its whole `max-age`.
 pub async fn assert_provisional_opens(replica: &Replica) {
+    let new = page(&[("cache-control", "max-age=86400")], "new");
     for (path, lifetimes) in [("/written", 0..=600), ("/untouched", 86_400..=86_400)] {
         let request = request(Layer::Provisional, "GET", path, &[], "");
-        let Page { headers, body, .. } = replica.request(&request, &page(&[], "new")).await.content;
+        let Page { headers, body, .. } = replica.request(&request, &new).await.content;
         let max_age = headers.iter().find_map(|(_, value)| value.strip_prefix("max-age=")?.parse::<u32>().ok());
-        assert!(body == "old" && max_age.is_some_and(|age| lifetimes.contains(&age)), "{path}: {headers:?} {body}");
+        assert!(body == "new" && max_age.is_some_and(|age| lifetimes.contains(&age)), "{path}: {headers:?} {body}");
     }
 }
 

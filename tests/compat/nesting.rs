@@ -15,6 +15,8 @@ use crate::{
 /// Each route of [`Layer::Stacked`], with the values of `x-theme` for which it caches separate responses.
 const ROUTES: [(&str, &[&str]); 3] = [("/outer", &["dark"]), ("/ttl", &["dark"]), ("/keyed", &["dark", "light"])];
 
+const NOTE_TTL: Duration = Duration::from_secs(600);
+
 fn of_staff(layer: Layer, path: &str) -> Request {
     request(layer, "GET", path, &[("authorization", "Bearer ada")], "")
 }
@@ -23,7 +25,7 @@ fn of_visitor(path: &str) -> Request {
     request(Layer::Guarded, "GET", path, &[], "")
 }
 
-/// Stores a response of each depth under the key that both layers derive, and one of the inner layer under its separate key.
+/// Stores a response of the inner layer for one path, and of both layers for another.
 pub async fn write_depths(replica: &Replica) {
     for request in
         [of_staff(Layer::Guarded, "/staff/report"), of_visitor("/staff/home"), of_staff(Layer::Guarded, "/staff/home")]
@@ -32,27 +34,7 @@ pub async fn write_depths(replica: &Replica) {
     }
 }
 
-/// Fails if the outer layer serves a protected page, if the inner one serves the login page, or if the separate key changes.
-pub async fn assert_depths_open(replica: &Replica) {
-    let served = replica.request(&of_visitor("/staff/report"), &page(&[], "not cached")).await;
-    assert_eq!(served.content.body, "please sign in");
-    assert_eq!(hit(replica, &of_visitor("/staff/home")).await.body, "please sign in");
-
-    for path in ["/staff/report", "/staff/home"] {
-        assert_eq!(hit(replica, &of_staff(Layer::Guarded, path)).await.body, "for staff", "{path}");
-    }
-}
-
-/// Fails if a visitor receives a protected page, or staff the login page. Each page may be a miss.
-pub async fn assert_depths_stay_apart(replica: &Replica) {
-    for path in ["/staff/report", "/staff/home"] {
-        for (request, text) in [(of_visitor(path), "please sign in"), (of_staff(Layer::Guarded, path), "for staff")] {
-            assert_eq!(replica.request(&request, &page(&[], "for staff")).await.content.body, text, "{request:?}");
-        }
-    }
-}
-
-/// Fails if a page that records only its depth is served.
+/// Fails if a page of another build is served, or if a visitor receives a protected page.
 pub async fn assert_depths_miss(replica: &Replica) {
     for path in ["/staff/report", "/staff/home"] {
         let served = replica.request(&of_staff(Layer::Guarded, path), &page(&[], "new")).await;
@@ -65,18 +47,21 @@ pub async fn assert_depths_miss(replica: &Replica) {
 pub async fn write_note(replica: &Replica, server: &Server) {
     replica.request(&of_staff(Layer::GuardedAndLimited, "/staff/report"), &page(&[], "for staff")).await;
     // The note is empty, and `Command::Drain` does not wait for it. No other record is fresh for ten minutes.
-    until(true, async || fresh_times(server).await.contains(&Duration::from_secs(600))).await;
+    until(true, async || fresh_times(server).await.contains(&NOTE_TTL)).await;
 }
 
-/// Fails if `replica` does not find the note, so that a hit of the inner layer waits for a permit of the outer one.
-pub async fn assert_note_opens(replica: &Replica) {
+/// Fails if `replica` keeps its note under another key, or if a hit of the inner layer waits for a permit of the outer one.
+pub async fn assert_note_opens(replica: &Replica, server: &Server) {
+    let request = of_staff(Layer::GuardedAndLimited, "/staff/report");
+    assert_eq!(replica.request(&request, &page(&[], "for staff")).await.outcome, "led");
+    replica.execute(Command::Drain).await;
+
     let before = replica.executions().await;
     let run = |number| Command::Run { key: Key::Limited(Some("postgres".into()), number), value: value("slow", &[]) };
     replica.execute(Command::Hold(true)).await;
     let running = [800, 801].map(|number| replica.ask::<Served<Value>>(run(number)));
     until(before + 2, async || replica.executions().await).await;
 
-    let request = of_staff(Layer::GuardedAndLimited, "/staff/report");
     let served: Served<Page> = replica.ask(Command::Request { request, page: page(&[], "not cached") }).await;
     assert_eq!((&*served.outcome, &*served.content.body), ("hit", "for staff"));
     assert_eq!(replica.counts(["singleflight_permit_overruns_total"]).await, [0]);
@@ -85,6 +70,7 @@ pub async fn assert_note_opens(replica: &Replica) {
     for reply in running {
         reply.await;
     }
+    assert_eq!(fresh_times(server).await.iter().filter(|time| **time == NOTE_TTL).count(), 1);
 }
 
 impl MixedFleet<'_> {

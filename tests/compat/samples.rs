@@ -10,9 +10,7 @@ use crate::{
     audiences,
     commands::{Command, Key, Layer, Lines, Page, Request, Served, Value},
     fixture::Fixture,
-    groups, idempotency, invalidation, nesting,
-    observe::until,
-    permits,
+    groups, idempotency, invalidation, nesting, permits,
     process::Replica,
     settings, shadow,
 };
@@ -177,14 +175,13 @@ fn values_of(fixture: Fixture) -> Vec<(Key, Value)> {
     values
 }
 
-/// Requests for responses that were 1000 s old when they were stored, with their `Cache-Control` and the outcome of a later request
-/// whose handler fails.
-fn aged() -> [(Request, &'static str, &'static str); 3] {
+/// Requests for responses that were 1000 s old when they were stored, with their `Cache-Control`.
+fn aged() -> [(Request, &'static str); 3] {
     let get = |path| request(Layer::HttpCaching, "GET", path, &[], "");
     [
-        (get("/fresh"), "max-age=86400", "hit"),
-        (get("/stale"), "max-age=100, stale-while-revalidate=86400", "stale"),
-        (get("/expiring"), "max-age=1002, stale-if-error=86400", "stale"),
+        (get("/fresh"), "max-age=86400"),
+        (get("/stale"), "max-age=100, stale-while-revalidate=86400"),
+        (get("/expiring"), "max-age=1002, stale-if-error=86400"),
     ]
 }
 
@@ -205,7 +202,7 @@ pub async fn write(replica: &Replica) {
         let served = replica.request(&request, &page).await;
         assert_eq!(served.outcome, "led", "{request:?}");
     }
-    for (request, cache_control, _) in aged() {
+    for (request, cache_control) in aged() {
         replica.request(&request, &page(&[("cache-control", cache_control), ("age", "1000")], "aged")).await;
     }
     for (key, value) in values_of(Fixture::Release) {
@@ -251,53 +248,33 @@ async fn write_by_default_key(replica: &Replica) {
     replica.request(&by_default_key("PUT", "/written", "b"), &page(&[], "")).await;
 }
 
-/// Fails if such a page returns after its invalidation, or answers a request with other headers. A release may hash the headers in
-/// another way, so the page that was kept can be a miss.
-async fn assert_default_key_opens(replica: &Replica) {
-    let read = async |path, shop| replica.request(&by_default_key("GET", path, shop), &page(&[], "new")).await;
-    assert_eq!([read("/written", "a").await.content.body, read("/kept", "b").await.content.body], ["new"; 2]);
-
-    let kept = read("/kept", "a").await;
-    assert_whole(kept.content, &page(&[], if kept.outcome == "hit" { "old" } else { "new" }));
+/// Fails if such a page returns after its invalidation, or answers a request with other headers or of another build.
+async fn assert_default_key_misses(replica: &Replica) {
+    for (path, shop) in [("/written", "a"), ("/kept", "b"), ("/kept", "a")] {
+        assert_eq!(replica.request(&by_default_key("GET", path, shop), &page(&[], "new")).await.content.body, "new");
+    }
 }
 
-/// Fails unless all that [`write`] has stored is a complete hit, and all that it has removed is a miss. So are the pages
-/// of a fixture that does not mark them.
+/// Fails unless all that [`write`] has stored for every build is a complete hit, and all else is a miss: what it has removed, and the
+/// pages of its own build.
 pub async fn assert_open(replica: &Replica, fixture: Fixture) {
-    if fixture.has_marked_pages() {
-        assert_pages_hit(replica, fixture).await;
-    } else {
-        assert_pages_miss(replica, fixture).await;
-    }
+    assert_pages_open(replica, fixture).await;
     assert_open_apart_from_pages(replica, fixture).await;
 
     if fixture >= Fixture::Idempotency {
         shadow::assert_open(replica).await;
     }
     if fixture >= Fixture::Rules {
-        invalidation::assert_open(replica, fixture).await;
+        invalidation::assert_open(replica).await;
     }
-    if fixture == Fixture::Depths {
+    if fixture >= Fixture::Depths {
         nesting::assert_depths_miss(replica).await;
     }
     if fixture >= Fixture::Audiences {
-        nesting::assert_depths_open(replica).await;
         invalidation::assert_provisional_opens(replica).await;
-        audiences::assert_open(replica).await;
-        shadow::assert_json_opens(replica).await;
+        audiences::assert_stay_apart(replica).await;
+        shadow::assert_json_is_not_compared(replica).await;
     }
-}
-
-/// The same for the other version of a rolling deploy, for which each page may also be a miss.
-pub async fn assert_open_beside_the_writer(replica: &Replica) {
-    for (request, page) in pages_of(Fixture::Release) {
-        assert_whole(replica.request(&request, &page).await.content, &page);
-    }
-    assert_open_apart_from_pages(replica, Fixture::Release).await;
-
-    invalidation::assert_nothing_is_outdated(replica).await;
-    nesting::assert_depths_stay_apart(replica).await;
-    audiences::assert_stay_apart(replica).await;
 }
 
 /// Checks the samples that need no page to be a hit: values, jobs, idempotency keys, and the pages that were removed.
@@ -335,37 +312,23 @@ async fn assert_open_apart_from_pages(replica: &Replica, fixture: Fixture) {
         invalidation::assert_wide_open(replica).await;
     }
     if fixture >= Fixture::Release {
-        assert_default_key_opens(replica).await;
+        assert_default_key_misses(replica).await;
     }
 }
 
-async fn assert_pages_hit(replica: &Replica, fixture: Fixture) {
-    let new_page = page(&[], "new");
+/// Fails if a page of another build is served, even in place of an error, or if it keeps a new response from being cached. An upstream's
+/// response is for all builds, unless it does not record its access.
+async fn assert_pages_open(replica: &Replica, fixture: Fixture) {
     for (request, page) in pages_of(fixture) {
-        let served = replica.request(&request, &new_page).await;
-        assert_eq!(served.outcome, "hit", "{request:?}");
-        assert_whole(served.content, &page);
-    }
-    let failure = Page { status: 503, ..new_page.clone() };
-    for (request, _, outcome) in aged() {
-        until(outcome.to_owned(), async || replica.request(&request, &failure).await.outcome).await;
-        let Page { headers, body, .. } = replica.request(&request, &failure).await.content;
-        let age = headers.iter().find(|(name, _)| name == "age").map(|(_, age)| age.parse().unwrap());
-        assert!(body == "aged" && age.is_some_and(|age: u32| (1000..2000).contains(&age)), "{headers:?} {body}");
-    }
-}
-
-/// Fails if a page without its access is served, even in place of an error, or if it keeps a new response from being cached.
-async fn assert_pages_miss(replica: &Replica, fixture: Fixture) {
-    for (request, page) in pages_of(fixture) {
-        let before = replica.executions().await;
-        for outcome in ["led", "hit"] {
+        let is_hit = fixture.has_marked_pages() && matches!(request.layer, Layer::Outgoing | Layer::GrpcOutgoing);
+        let executions = replica.executions().await + u64::from(!is_hit);
+        for outcome in [if is_hit { "hit" } else { "led" }, "hit"] {
             let served = replica.request(&request, &page).await;
-            assert_eq!((&*served.outcome, replica.executions().await), (outcome, before + 1), "{request:?}");
+            assert_eq!((&*served.outcome, replica.executions().await), (outcome, executions), "{request:?}");
             assert_whole(served.content, &page);
         }
     }
-    for (request, ..) in aged() {
+    for (request, _) in aged() {
         let served = replica.request(&request, &Page { status: 503, ..page(&[], "an error") }).await;
         assert_eq!(served.content.body, "an error", "{request:?}");
     }

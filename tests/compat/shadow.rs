@@ -1,4 +1,5 @@
-//! The fingerprints of shadow mode. If the versions computed them differently, each deploy would report responses as wrongly shared.
+//! The fingerprints of shadow mode. If the versions computed those of a group differently, each deploy would report its values as wrongly
+//! shared. Those of a page are compared only within one build.
 
 use tower_singleflight::group::GroupKey;
 use xxhash_rust::xxh3::xxh3_64;
@@ -86,10 +87,11 @@ pub async fn write(replica: &Replica) {
     }
 }
 
-/// Fails if a fingerprint is not found, cannot be read, has another digest, or is served as a result.
+/// Fails if the fingerprint of a value is not found, cannot be read or has another digest, if that of a page is compared, or if one is served.
 pub async fn assert_open(replica: &Replica) {
     for call in calls("first") {
-        assert_eq!(observe(replica, &call).await, Finding::Equal, "{call:?}");
+        let expected = if matches!(call, Command::Run { .. }) { Finding::Equal } else { Finding::NoFingerprint };
+        assert_eq!(observe(replica, &call).await, expected, "{call:?}");
     }
     for call in &calls("second")[..6] {
         assert_differs(replica, call).await;
@@ -108,8 +110,6 @@ pub async fn write_json(replica: &Replica) {
     assert_eq!(observe(replica, &json_call(r#"{"a":1,"b":[2,{"c":3,"d":"4"}]}"#)).await, Finding::NoFingerprint);
 }
 
-/// Fails if the digest that ignores the order of an object's members changes.
-pub async fn assert_json_opens(replica: &Replica) {
-    assert_eq!(observe(replica, &json_call(r#"{"b":[2,{"d":"4","c":3}],"a":1}"#)).await, Finding::Equal);
-    assert_differs(replica, &json_call(r#"{"b":[{"d":"4","c":3},2],"a":1}"#)).await;
+pub async fn assert_json_is_not_compared(replica: &Replica) {
+    assert_eq!(observe(replica, &json_call(r#"{"a":2}"#)).await, Finding::NoFingerprint);
 }

@@ -7,13 +7,16 @@ use axum::{
     body::Body,
     http::{Request, StatusCode},
     response::{IntoResponse, Response},
+    routing::get as on_get,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt;
 use tower_singleflight::{Group, Identity, Invalidation, SingleflightLayer, admin::LivePage, backend::Memory};
 
-use crate::http::support::{Calls, app, get, get_with, header, join_all, millis, request, secs, send, spawn, text};
+use crate::http::support::{
+    Calls, app, get, get_with, header, is_hit, join_all, millis, request, secs, send, spawn, text,
+};
 
 /// A replica with its page.
 struct Replica {
@@ -235,6 +238,39 @@ async fn page_purges_every_audience_of_a_path() {
         }
         assert_eq!(public.purge("/a").await, json!({ "purged": ["shop"] }));
     }
+}
+
+/// Fails if a lookup finds the page of another build, or misses one of its own that another replica has stored for a browser behind an
+/// inner layer, or if a purge misses a build.
+#[tokio::test(start_paused = true)]
+async fn page_looks_up_its_own_build_and_purges_all() {
+    let memory = Memory::new();
+    let [here, other, old] = ["new", "new", "old"].map(|build| {
+        let memory = memory.replica();
+        let layer = SingleflightLayer::new(memory.clone(), "shop").ttl(secs(10)).build_id(build);
+        let item = on_get(async move || build).layer(layer.clone().ttl(secs(20)));
+        let app = Router::new().nest("/shop", Router::new().route("/items/{id}", item)).layer(layer);
+        Replica { app, page: Router::new().nest_service("/status/page", LivePage::new(memory.clone())), memory }
+    });
+    let visit = async |replica: &Replica, id| {
+        let request = get_with(&format!("http://a.test/shop/items/{id}"), "accept-language", "da");
+        is_hit(&send(&replica.app, request).await)
+    };
+    for (replica, id) in [(&other, 1), (&other, 2), (&old, 2), (&old, 3)] {
+        assert!(!visit(replica, id).await);
+    }
+    assert!(visit(&here, 1).await);
+
+    for (id, state) in [(1, "fresh"), (2, "fresh"), (3, "missing")] {
+        assert_eq!(here.look_up(&format!("/shop/items/{id}")).await[0]["state"], state, "{id}");
+    }
+    let replicas = here.ask("data").await["replicas"].take();
+    let mut builds: Vec<_> = replicas.as_array().unwrap().iter().map(|replica| replica["builds"].to_string()).collect();
+    builds.sort();
+    assert_eq!(builds, [r#"["new"]"#, r#"["new"]"#, r#"["old"]"#, "[]"], "`memory` itself has no layer");
+
+    assert_eq!(here.purge("/shop/items/2").await, json!({ "purged": ["shop"] }));
+    assert_eq!([visit(&other, 2).await, visit(&old, 2).await], [false; 2]);
 }
 
 /// Fails if the page purges only responses, or without the name of the application, or for another website.

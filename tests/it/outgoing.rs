@@ -11,7 +11,7 @@ use axum::{
 };
 use http::Version;
 use tower::{Layer, ServiceExt, service_fn};
-use tower_singleflight::{SingleflightLayer, backend::Memory};
+use tower_singleflight::{Invalidation, SingleflightLayer, backend::Memory};
 
 use crate::{
     grpc::support as grpc,
@@ -55,13 +55,18 @@ async fn misses(layer: &SingleflightLayer, version: Version) -> Vec<&'static str
     misses
 }
 
-/// Fails if upstreams share a key, or if the setting changes the keys of an HTTP/1 client.
+/// Fails if upstreams share a key, or if the setting hides a response from the invalidations of an HTTP/1 client without it.
 #[tokio::test(start_paused = true)]
 async fn upstreams_have_their_own_keys_in_any_version() {
     for version in VERSIONS {
         let plain = layer().ttl(secs(60));
-        assert_eq!(misses(&plain.clone().outgoing(), version).await, ORIGINS);
-        assert!(misses(&plain, Version::HTTP_11).await.is_empty());
+        let outgoing = plain.clone().outgoing();
+        assert_eq!(misses(&outgoing, version).await, ORIGINS);
+        assert!(misses(&outgoing, Version::HTTP_11).await.is_empty());
+
+        let plain = plain.invalidation(Invalidation::new().own_uri());
+        send(&plain, Version::HTTP_11, request("PUT", &format!("{}/stats", ORIGINS[1]), &[], "")).await;
+        assert_eq!(misses(&outgoing, version).await, [ORIGINS[1]]);
     }
 }
 

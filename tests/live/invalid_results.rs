@@ -145,7 +145,7 @@ async fn message_with_an_invalid_value_does_not_end_the_wait() {
     assert_eq!(job.runs(), 1);
 }
 
-/// Returns the key of a request for a path, as the layer "test" makes it with `trust_vary`. A forged variant would lack its epoch.
+/// Returns the key of a request for a path, as the outgoing layer "test" makes it with `trust_vary`. A forged variant would lack its epoch.
 fn path_key(path: &str) -> Key {
     Key::builder("http request 4").part("test").part("a.test").part(path).finish()
 }
@@ -173,7 +173,7 @@ async fn record_with_an_invalid_response_is_replaced() {
     let mut apps = Vec::new();
     for _ in 0..2 {
         let redis = patient(APP).connect(&server.url()).await.unwrap();
-        let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
+        let layer = SingleflightLayer::new(redis, "test").outgoing().ttl(LONG).key(|key| key.trust_vary());
         apps.push(echo(layer));
     }
     // A valid record, from which the invalid ones are made.
@@ -228,7 +228,7 @@ async fn message_with_an_invalid_response_does_not_end_the_wait() {
     let mut layers = Vec::new();
     for _ in 0..2 {
         let redis = patient(APP).connect(&server.url()).await.unwrap();
-        let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
+        let layer = SingleflightLayer::new(redis, "test").outgoing().ttl(LONG).key(|key| key.trust_vary());
         layers.push(layer);
     }
     get(&echo(layers[0].clone()), "/good").await;

@@ -18,6 +18,7 @@ mod connecting;
 mod contract;
 mod dashboard;
 mod databases;
+mod deploys;
 mod evictions;
 mod examples;
 mod faults;

@@ -189,10 +189,10 @@ fn request_key(path: &str) -> Key {
     if path.starts_with("/variant/") { path_key(path).variant(variant.canonical()) } else { path_key(path) }
 }
 
-/// Returns a replica whose handler runs the job.
+/// Returns a replica whose handler runs the job. Only an outgoing layer has keys that are no variants.
 #[expect(clippy::redundant_closure_for_method_calls, reason = "only the closure is generic over the lifetime")]
 fn app(redis: Redis, job: &Job) -> Router {
-    let layer = SingleflightLayer::new(redis, "test").ttl(LONG).key(|key| key.trust_vary());
+    let layer = SingleflightLayer::new(redis, "test").outgoing().ttl(LONG).key(|key| key.trust_vary());
     let layer = layer.key(|key| if key.head().uri.path().starts_with("/variant/") { key.part("de") } else { key });
     let job = job.clone();
     let handler = service_fn(move |_: Request| {

@@ -194,7 +194,9 @@ async fn finding_has_the_age_and_no_client_waits() {
     }
     assert_eq!(site.take_executions(), 3, "each replica runs one check of a key at a time");
     sleep(30 * SECOND).await;
-    site.assert_found("an age of 42.0 s differs from the handler's in: body,");
+    let [first, second] = ["42.0", "43.0"].map(|age| format!("an age of {age} s differs from the handler's in: body,"));
+    let findings = site.findings();
+    assert!(matches!(&findings[..], [one, other] if one.contains(&first) && other.contains(&second)), "{findings:#?}");
 }
 
 #[tokio::test(start_paused = true)]

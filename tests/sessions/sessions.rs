@@ -156,7 +156,7 @@ fn blind_to_users() -> SingleflightLayer {
 }
 
 fn per_user() -> Identity {
-    Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()))
+    Identity::new().partition_by_extension(|_, User(name)| Some(name.clone()))
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,7 +195,7 @@ async fn shadow_mode_reports_a_user_in_a_declared_extension() {
         "route \"/profile\"",
         "in: body",
         "no request header or cookie differed",
-        "`Identity::partition_by`",
+        "`Identity::partition_by_extension`",
     ]]);
 
     assert_eq!(own_pages(layer().mode(Mode::Shadow).identity(per_user())).await, VISITORS);

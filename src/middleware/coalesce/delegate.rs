@@ -1,19 +1,15 @@
 //! A request that an outer layer leaves to an inner one.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::time::Duration;
 
-use http::{Extensions, StatusCode, request::Parts};
+use http::StatusCode;
 
 use super::{
-    respond::{stored_to_response, with_outcome},
+    respond::with_outcome,
     scout::{Pass, confirm, end_scouting},
 };
 use crate::{
     backend::Fence,
-    engine::Source,
     key::Key,
     middleware::{
         body::reply_body::{Reply, ReplyBody},
@@ -21,9 +17,7 @@ use crate::{
         inner::{InnerRequest, InnerResponse, InnerResult, PendingReply, ReplyResult},
         outcome::{BypassReason, Outcome},
         request::{gateway::add_flight, nesting::OuterFlight, sent_headers::SentHeaders},
-        response::stored::StoredResponse,
     },
-    sync::lock,
 };
 
 /// How a request comes to an inner layer.
@@ -34,8 +28,6 @@ pub(super) enum Handover {
     Queued(Box<InnerRequest>, Pass),
     /// It has led a flight, which has ended without a result.
     Sent(Delegated),
-    /// This is the inner layer, and the request has already [waited for its response](Awaited).
-    Awaited(Box<Reply>),
 }
 
 /// The request of a leader, on its way to an inner layer.
@@ -117,28 +109,4 @@ pub(super) fn pass_on<'a>(context: &'a Context, key: &Key, mut request: Box<Inne
         }
         Ok(with_outcome(response, Outcome::Bypassed(BypassReason::Nested), Duration::ZERO, None))
     })
-}
-
-/// The result of an inner layer's flight, for which a request has waited while it was still in the outer layer.
-///
-/// The request carries it through the middleware in between. Without a TTL it is not stored, and the handler would run again.
-#[derive(Clone)]
-pub(super) struct Awaited(Arc<Mutex<Option<(Key, StoredResponse, Source)>>>);
-
-impl Awaited {
-    pub(super) fn attach(extensions: &mut Extensions, key: Key, stored: StoredResponse, source: Source) {
-        extensions.insert(Self(Arc::new(Mutex::new(Some((key, stored, source))))));
-    }
-
-    /// Returns the response, if this layer would have received it from its flight for `base`. A retry of the request does not find it again.
-    pub(super) fn take(context: &Context, base: &Key, head: &Parts) -> Option<Reply> {
-        let Self(awaited) = head.extensions.get()?;
-        let key = &context.variant_of(base, &head.headers);
-        let (_, stored, source) = lock(awaited).take_if(|(flight, stored, _)| {
-            flight == key
-                && stored.serves(context.access(key), &head.headers)
-                && !stored.freshness().is_always_validated
-        })?;
-        Some(stored_to_response(&context.config, stored, source))
-    }
 }

@@ -171,10 +171,7 @@ async fn rerun(
     };
     let (answer, waiter) = match open_stream(&context, &submission.key, &call, answered).await {
         Ok(stream) => {
-            return submission
-                .request
-                .selects(context.access(&submission.key), &stream.head)?
-                .then(|| stream.follow(context, submission, reruns));
+            return submission.request.selects(&stream.head)?.then(|| stream.follow(context, submission, reruns));
         }
         Err(answered) => answered,
     };
@@ -188,7 +185,7 @@ async fn rerun(
             _ => {
                 return submission
                     .request
-                    .selects(context.access(&submission.key), &stored)?
+                    .selects(&stored)?
                     .then(|| stored_to_response(&context.config, stored, source));
             }
         },

@@ -36,7 +36,7 @@ pub(crate) fn local_hit(context: &Context, key: &Key, conditions: &RequestCondit
     let headers = &head.headers;
     let (Hit { value, age, fence, .. }, _) = context.engine.local_hit(key)?;
     // A request that a gateway sends to refresh this very response must not receive it.
-    if !value.serves(context.access(key), headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
+    if !value.serves(headers) || is_refreshed_by(&ancestor_flights(headers, key), fence) {
         return None;
     }
 
@@ -58,9 +58,7 @@ pub(crate) async fn remote_hit(
     headers: &HeaderMap,
 ) -> Result<Reply, Read<StoredResponse>> {
     match context.engine.read_hit(key, context.config.limits.options.wait_timeout).await {
-        Read::Fresh(Hit { value, age, .. })
-            if value.serves(context.access(key), headers) && !value.freshness().is_always_validated =>
-        {
+        Read::Fresh(Hit { value, age, .. }) if value.serves(headers) && !value.freshness().is_always_validated => {
             context.remember_variant(base, key, &value);
             Ok(not_modified_if_matches(conditions, stored_to_response(&context.config, value, Source::Hit { age })))
         }

@@ -11,7 +11,6 @@ use http::{Response, StatusCode, request, response::Parts};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    audiences::note_unshared,
     broadcast::{Following, LeaderStart, Reach, SharedBody, share_body},
     delegate::send_as_leader,
     ranges::part_index::PartRequest,
@@ -113,8 +112,7 @@ impl Candidate {
                 let Self { context, key, request, part, has_credentials, is_check } = &self;
                 // The request selects another variant than the one to refresh. It continues with its own key.
                 let previous = start.previous.as_ref().filter(|_| start.refreshes);
-                if previous.is_some_and(|previous| request.selects(context.access(key), &previous.value) == Some(false))
-                {
+                if previous.is_some_and(|previous| request.selects(&previous.value) == Some(false)) {
                     return WorkResult::Declined;
                 }
                 let Some((mut request, headers)) = request.take() else { return WorkResult::Declined };
@@ -195,7 +193,6 @@ impl Leader<'_> {
 
         // Boxed, so that this future stays small while it waits for the inner service.
         let result = Box::pin(self.conclude(result, cached, client, start, execution)).await;
-        note_unshared(self.context, self.key, &result, status);
         // A missing page poisons its key too, but is ordinary.
         if is_poisoned && matches!(result, WorkResult::Failed(_)) && !status.is_some_and(|it| it.is_client_error()) {
             diagnostics.on_execution(seen, CallResult::KeepsFailing);
@@ -215,7 +212,7 @@ impl Leader<'_> {
         // Another layer with the same name may have stored it.
         let stores_no_cache = self.context.config.cache.stores_no_cache();
         let stored = stored.filter(|stored| stores_no_cache || !stored.value.freshness().is_always_validated)?;
-        Revalidation::new(stored, self.context, self.key, self.sharing.headers)
+        Revalidation::new(stored, self.context, self.sharing.headers)
     }
 
     /// Adds what the inner service needs: the validators of the cached response, and the outcome.
@@ -369,7 +366,7 @@ impl Leader<'_> {
         head.status = StatusCode::GATEWAY_TIMEOUT;
         let stored = StoredResponse::new(&head, Freshness::default(), &[], None, Bytes::new(), None);
         client.respond(replay(&self.context.config, stored.clone(), None), Duration::ZERO, Forwarded::Stale);
-        WorkResult::Failed(Some(stored.with_access(self.context.access(self.key))))
+        WorkResult::Failed(Some(stored))
     }
 
     /// Records the body first if a failure can be in it or in the trailers, because the client must not have the head by then. Returns
@@ -432,8 +429,7 @@ impl Leader<'_> {
             return self.storing.uncacheable(matches!(cacheability, Cacheability::Uncacheable { evicts: true }));
         };
 
-        let stored = cached.stored().with_head(&renewed, freshness, targets, selection);
-        let stored = stored.with_tags(tags).with_access(self.context.access(self.key));
+        let stored = cached.stored().with_head(&renewed, freshness, targets, selection).with_tags(tags);
         self.list_part(&stored).await;
         respond(&stored, stored.freshness().fresh_for());
         if let Cacheability::WaitingOnly(_) = cacheability {
@@ -503,11 +499,7 @@ impl Leader<'_> {
         };
 
         let length = shared.length;
-        let draft = Draft {
-            stored: shared.into_stored(config, self.context.access(self.key), &response.head),
-            cacheability,
-            replaces_cached,
-        };
+        let draft = Draft { stored: shared.into_stored(config, &response.head), cacheability, replaces_cached };
         self.list_part(&draft.stored).await;
         response.provisional = start.provisional_time(self.context, &draft.stored);
         match body {

@@ -1,13 +1,10 @@
 //! Looks for a cached response before a request is coalesced.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use http::HeaderMap;
 
-use super::{
-    audiences::review_place,
-    respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response},
-};
+use super::respond::{from_cached_get, not_cached, not_modified_if_matches, stored_to_response};
 use crate::{
     backend::Use,
     engine::{Ancestors, Hit, Source, StoredValue, is_refreshed_by},
@@ -29,9 +26,6 @@ use crate::{
 
 /// The number of keys that a request tries, because it learns only from a response which headers select it.
 pub(crate) const MAX_VARIANT_LOOKUPS: usize = 3;
-
-/// The number of further keys that it tries, because other audiences can have taken all places but its own.
-pub(crate) const MAX_MOVES: usize = 2;
 
 pub(crate) enum Lookup {
     Reply(Reply),
@@ -218,7 +212,7 @@ pub(crate) async fn find_stored(
     usage: Use<'_>,
 ) -> Result<Option<Hit<StoredResponse>>, BackendUnavailable> {
     if let Some((found, _)) = context.engine.local_hit(&context.variant_of(base, headers))
-        && found.value.serves(context.access(base), headers)
+        && found.value.serves(headers)
     {
         return Ok(Some(found));
     }
@@ -226,20 +220,15 @@ pub(crate) async fn find_stored(
         return Err(BackendUnavailable);
     }
     let find = async {
-        review_place(context, base, headers).await;
-        for _ in 0..MAX_VARIANT_LOOKUPS + MAX_MOVES {
+        for _ in 0..MAX_VARIANT_LOOKUPS {
             let key = context.variant_of(base, headers);
             let Some(stored) = context.engine.get_at_any_age(&key).await.map_err(|_| BackendUnavailable)? else {
                 break;
             };
-            if stored.value.serves(context.access(base), headers) {
+            if stored.value.serves(headers) {
                 return Ok(for_later_requests(context, stored, usage));
             }
-            if stored.value.belongs_to(context.access(base)) {
-                context.remember_variant(base, &key, &stored.value);
-            } else {
-                context.avoid(base, &key, &stored.value, Duration::ZERO);
-            }
+            context.remember_variant(base, &key, &stored.value);
         }
         Ok(None)
     };
@@ -248,7 +237,7 @@ pub(crate) async fn find_stored(
 
 fn find_outage_copy(context: &Context, base: &Key, headers: &HeaderMap, usage: Use<'_>) -> Option<Hit<StoredResponse>> {
     let copy = context.engine.outage_copy(&context.variant_of(base, headers))?;
-    for_later_requests(context, copy, usage).filter(|copy| copy.value.serves(context.access(base), headers))
+    for_later_requests(context, copy, usage).filter(|copy| copy.value.serves(headers))
 }
 
 fn for_later_requests(

@@ -3,7 +3,6 @@
 //! [`hit`] needs no flight. Everything else is a [`miss`], whose request is submitted to a flight. If it leads, [`leader`] sends it,
 //! [`sharing`] decides who may receive the response, and [`storing`] turns that into the result of the flight.
 
-mod audiences;
 mod broadcast;
 pub(super) mod bypass;
 mod delegate;

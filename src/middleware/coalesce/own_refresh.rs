@@ -20,7 +20,7 @@ pub(super) async fn refresh(
     cached: &StoredResponse,
     age: &mut Duration,
 ) -> Option<LeaderAnswer> {
-    let is_own_variant = submission.request.selects(context.access(&submission.key), cached) == Some(true);
+    let is_own_variant = submission.request.selects(cached) == Some(true);
     if !is_own_variant || cached.freshness().is_always_validated {
         return None;
     }

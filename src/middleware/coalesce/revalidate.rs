@@ -13,7 +13,6 @@ use super::respond::{limit_downstream, replay};
 use crate::{
     backend::{Fence, FreshTime, Use, Validity},
     engine::StoredValue,
-    key::Key,
     middleware::{
         body::reply_body::Reply,
         config::Config,
@@ -80,13 +79,8 @@ pub(super) struct Revalidation {
 }
 
 impl Revalidation {
-    pub(super) fn new(
-        mut cached: StoredValue<StoredResponse>,
-        context: &Context,
-        key: &Key,
-        request: &HeaderMap,
-    ) -> Option<Self> {
-        if !cached.value.serves(context.access(key), request) {
+    pub(super) fn new(mut cached: StoredValue<StoredResponse>, context: &Context, request: &HeaderMap) -> Option<Self> {
+        if !cached.value.serves(request) {
             return None;
         }
         cached.value = cached.value.with_tags(cached.tags.tags.iter().copied().filter(|tag| !tag.is_mark()).collect());

@@ -23,7 +23,6 @@ use crate::{
         },
         request::{public::Removed, target::original},
         response::{
-            access::Access,
             body_check::Verdict,
             caching::{Cacheability, Share, cacheability, declared_length, refusal},
             selection::Selection,
@@ -288,11 +287,9 @@ impl Decision {
 
 impl SharedHead {
     /// Returns the copy of a new response, still without its body.
-    pub(crate) fn into_stored(self, config: &Config, access: Access<'_>, head: &Parts) -> StoredResponse {
+    pub(crate) fn into_stored(self, config: &Config, head: &Parts) -> StoredResponse {
         let targets = config.cache.targeted_headers();
-        StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None)
-            .with_tags(self.tags)
-            .with_access(access)
+        StoredResponse::new(head, self.freshness, targets, self.selection, Bytes::new(), None).with_tags(self.tags)
     }
 }
 

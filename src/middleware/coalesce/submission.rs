@@ -19,7 +19,7 @@ use crate::{
         body::reply_body::Reply,
         inner::{AnyError, InnerRequest},
         outcome::Outcome,
-        response::{access::Access, cache_status::Forwarded, stored::StoredResponse},
+        response::{cache_status::Forwarded, stored::StoredResponse},
     },
     sync::lock,
 };
@@ -102,11 +102,11 @@ impl SubmittedRequest {
         Arc::new(Self(Mutex::new(State::Offered(request))))
     }
 
-    /// Returns whether the request, which has this access, may receive a response, or `None` if it was reclaimed.
-    pub(super) fn selects(&self, access: Access<'_>, response: &StoredResponse) -> Option<bool> {
+    /// Returns whether the request may receive a response, or `None` if it was reclaimed.
+    pub(super) fn selects(&self, response: &StoredResponse) -> Option<bool> {
         match &*lock(&self.0) {
-            State::Offered(request) | State::Unneeded(request) => Some(response.serves(access, &request.head.headers)),
-            State::Sent(headers) => Some(response.serves(access, headers)),
+            State::Offered(request) | State::Unneeded(request) => Some(response.serves(&request.head.headers)),
+            State::Sent(headers) => Some(response.serves(headers)),
             State::Reclaimed => None,
         }
     }

@@ -25,7 +25,10 @@ use self::{
 use super::{
     limits::Limits,
     outcome::BypassReason,
-    request::{grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods, paths::Paths},
+    request::{
+        build::EXECUTABLE, grpc_key::MethodPattern, identity::Identity, key::Keys, methods::possible_methods,
+        paths::Paths,
+    },
     response::{
         cache_status::CacheStatus, caching::CacheConfig, comparison::Comparable, semantics::ResponseSemantics,
         stored::StoredResponse,
@@ -53,6 +56,10 @@ pub(crate) struct Config {
     pub(super) invalidation: Invalidation,
     /// The backend is `Redis` or `Memory`. A custom one may be unable to purge.
     pub(super) has_builtin_backend: bool,
+    /// The backend is `Memory`, which no other build can reach.
+    pub(super) is_in_process: bool,
+    /// Replaces the id of the executable, unless it is empty.
+    pub(super) build_id: String,
     pub(super) family: Family,
     pub(super) semantics: ResponseSemantics,
     /// Waiting requests receive a slow or large body while it is produced.
@@ -88,6 +95,8 @@ impl Config {
             limit_bypassed: false,
             invalidation: Invalidation::default(),
             has_builtin_backend: false,
+            is_in_process: false,
+            build_id: String::new(),
             family: Family::default(),
             semantics,
             methods: Vec::new(),
@@ -110,6 +119,11 @@ impl Config {
             stays_in_requests: self.scope.is_none(),
             ..Call::new(CallKind::Request, self.limits.options)
         }
+    }
+
+    /// Returns the id of the build whose pages the layer shares, if it needs one.
+    pub(super) fn build(&self) -> Option<&str> {
+        if self.build_id.is_empty() { (!self.is_in_process).then(|| &*EXECUTABLE.id) } else { Some(&self.build_id) }
     }
 
     pub(super) fn is_grpc(&self) -> bool {

@@ -1,13 +1,21 @@
-//! The variants of URIs that this process has stored, for the live page.
+//! The variants that this process knows, for the live page. It has no router and no client, so it cannot derive them.
 
-use std::{collections::VecDeque, sync::Mutex};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+};
 
-use http::{HeaderMap, uri::Authority};
+use http::{HeaderMap, request::Parts, uri::Authority};
+use quick_cache::sync::Cache;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     engine::Recent,
     key::Key,
-    middleware::{request::header_kind::is_identity, response::selection::Selection},
+    middleware::{
+        request::{header_kind::is_identity, pattern::captures, route_name::whole_route},
+        response::selection::Selection,
+    },
     sync::lock,
 };
 
@@ -23,14 +31,53 @@ pub(crate) type SelectingHeaders = Vec<(String, String)>;
 /// The maximum number of hosts.
 const MAX_HOSTS: usize = 8;
 
-/// The keys of the last variants of each URI, and the last hosts.
-#[derive(Debug, Default)]
+/// The maximum number of variants that are remembered for all routes, and that one lookup tries.
+const MAX_REQUESTED: usize = 1024;
+const MAX_TRIED: usize = 32;
+
+/// A variant that clients request on a route. Other URIs of that route are likely to have it too, whichever replica has stored them.
+#[derive(Debug)]
+struct Requested {
+    /// `None` if the layer sees no route.
+    route: Option<String>,
+    values: Vec<u8>,
+}
+
+/// The variants that are requested on each route, the keys of the last variants of each URI, and the last hosts.
+#[derive(Debug)]
 pub(crate) struct KnownVariants {
+    requested: Cache<u64, Arc<Requested>>,
     uris: Recent<Key, VecDeque<(Key, SelectingHeaders)>>,
     hosts: Mutex<VecDeque<Authority>>,
 }
 
+impl Default for KnownVariants {
+    fn default() -> Self {
+        Self { requested: Cache::new(MAX_REQUESTED), uris: Recent::default(), hosts: Mutex::default() }
+    }
+}
+
 impl KnownVariants {
+    /// Remembers the variant of a request's key for its route.
+    pub(crate) fn note_request(&self, head: &Parts, key: &Key) {
+        let (route, values) = (whole_route(head), key.variant_values());
+        let id = xxh3_64_with_seed(values, xxh3_64(route.unwrap_or_default().as_bytes()));
+        if key.is_variant() && self.requested.get(&id).is_none() {
+            self.requested.insert(id, Arc::new(Requested { route: route.map(str::to_owned), values: values.to_vec() }));
+        }
+    }
+
+    /// Returns the variants of the URI of `key` that clients would request on the routes that match `path`.
+    pub(crate) fn on_routes(&self, key: &Key, path: &str) -> Vec<Key> {
+        let matches =
+            |requested: &Requested| requested.route.as_ref().is_none_or(|route| captures(route, path).is_some());
+        let mut matching: Vec<_> =
+            self.requested.iter().map(|(_, requested)| requested).filter(|it| matches(it)).collect();
+        // A fallback can have any number of variants, which must not displace those of the page's own route.
+        matching.sort_by_key(|requested| requested.route.is_none());
+        matching.iter().take(MAX_TRIED).map(|requested| key.with_variant_values(&requested.values)).collect()
+    }
+
     /// Remembers a response that was stored under `key`. `headers` are those of its request.
     pub(crate) fn remember(
         &self,

@@ -29,11 +29,10 @@ use super::{
         Config,
         family::{Family, WrittenKeys},
     },
-    diagnostics::{Diagnostics, DiagnosticsState, Obstacle},
+    diagnostics::{Diagnostics, DiagnosticsState, Obstacle, Setup},
     journal::Journal,
-    request::{identity::ignored::ignored_credentials, places::Place, position::Position, route_name::route_name},
+    request::{audience::Audience, identity::ignored::ignored_credentials, position::Position, route_name::route_name},
     response::{
-        access::Access,
         selection::Selection,
         semantics::ResponseSemantics,
         stored::{CodecWithAge, ResponseCodec, StoredResponse},
@@ -94,6 +93,7 @@ impl Context {
     pub(crate) fn new(backend: AnyBackend, mut config: Config) -> Self {
         config.family = Family::of(backend.process_state(), &config.keys.layer, config.semantics);
         config.has_builtin_backend = backend.extras().can_purge();
+        config.is_in_process = backend.extras().is_in_process();
         config.update_family();
         let shared = backend.process_state().get();
 
@@ -110,7 +110,7 @@ impl Context {
         }
 
         Self {
-            position: new_position(&config, 0),
+            position: take_position(&mut config, 0),
             config,
             monitor: engine.monitor().clone(),
             diagnostics,
@@ -134,22 +134,29 @@ impl Context {
         );
         context.config.cache.extensions.removes_peer = context.config.identity.is_public;
         context.config.keys.trusts_vary = context.config.cache.http.is_some();
-        context.config.keys.seen = Arc::default();
         context.config.update_family();
         if context.config.tags.ignores_case() {
             context.engine.process_state().tag_case.ignore();
         }
-        context.position = new_position(&context.config, 0);
+        context.position = take_position(&mut context.config, 0);
         context.deeper = OnceLock::new();
+    }
+
+    /// Notes that the layer wraps a service, so that its settings are final.
+    pub(crate) fn finish_setup(&self) {
+        self.diagnostics().on_setup(Setup::Done);
+        #[cfg(feature = "admin")]
+        if let Some(build) = self.config.build().filter(|_| self.config.keys.audience.is_some()) {
+            self.engine.process_state().process.add_build(build);
+        }
     }
 
     /// Returns the context for a request that has passed `depth` layers with the same keys.
     pub(crate) fn at_depth(self: &Arc<Self>, depth: usize) -> &Arc<Self> {
         (0..depth).fold(self, |context, above| {
             context.deeper.get_or_init(|| {
-                let position = new_position(&context.config, above + 1);
-                let mut deeper = Self { position, deeper: OnceLock::new(), ..Self::clone(context) };
-                deeper.config.keys.seen = Arc::default();
+                let mut deeper = Self { deeper: OnceLock::new(), ..Self::clone(context) };
+                deeper.position = take_position(&mut deeper.config, above + 1);
                 Arc::new(deeper)
             })
         })
@@ -157,16 +164,6 @@ impl Context {
 
     pub(crate) fn position(&self) -> &Arc<Position> {
         &self.position
-    }
-
-    pub(crate) fn depth(&self) -> usize {
-        self.position.depth
-    }
-
-    /// Returns the access of the request from which `key` was derived.
-    #[inline]
-    pub(crate) fn access(&self, key: &Key) -> Access<'_> {
-        Access { depth: self.depth(), route: key.route(), ignored: &self.position.ignored }
     }
 
     /// Replaces the `max_executions` of a layer.
@@ -214,14 +211,7 @@ impl Context {
 
     /// Returns the key that has the response for a request with these headers.
     pub(crate) fn variant_of(&self, base: &Key, headers: &HeaderMap) -> Key {
-        match self.position.places.get(base) {
-            None => self.shared.variants.key_of(base, headers),
-            Some(place) => self.variant_at(place, base, headers),
-        }
-    }
-
-    pub(crate) fn variant_at(&self, place: Place, base: &Key, headers: &HeaderMap) -> Key {
-        self.shared.variants.key_of(&place.key(base, self.access(base)), headers)
+        self.shared.variants.key_of(base, headers)
     }
 
     /// Remembers which headers selected the response that was found under `key`.
@@ -232,14 +222,7 @@ impl Context {
     }
 
     pub(crate) fn remember_selection(&self, base: &Key, key: &Key, selection: &Selection) {
-        let moved = self.position.places.get(base).map(|place| place.key(base, self.access(base)));
-        self.shared.variants.remember(moved.as_ref().unwrap_or(base), key, selection);
-    }
-
-    /// Remembers that `key` has the response of another audience, for which a request has `waited`.
-    pub(crate) fn avoid(&self, base: &Key, key: &Key, foreign: &StoredResponse, waited: Duration) {
-        let next = Place::of(key, base, self.access(base)).next(foreign.has_other_depth(self.depth()));
-        self.position.places.move_on(base, next, waited);
+        self.shared.variants.remember(base, key, selection);
     }
 
     /// Returns how long a response is kept: fresh, stale, or for revalidation.
@@ -285,13 +268,19 @@ impl Context {
     }
 }
 
-fn new_position(config: &Config, depth: usize) -> Arc<Position> {
+/// Returns the position of a layer at one depth, and adapts its keys to it.
+fn take_position(config: &mut Config, depth: usize) -> Arc<Position> {
     let is_grpc = matches!(config.semantics, ResponseSemantics::Grpc(_));
     let mut position = Position::new(&config.keys, is_grpc, config.methods.clone(), depth);
     position.ignored = ignored_credentials(&config.identity);
     position.has_rules = !config.invalidation.rules.is_empty();
     position.has_everything = config.invalidates_everything();
     position.partitioning = config.identity.partitioning();
+
+    let is_for_all_programs = config.keys.is_outgoing && depth == 0 && position.ignored.is_none();
+    let audience = Audience::new(config.build().unwrap_or_default(), depth, position.ignored);
+    config.keys.audience = (!is_for_all_programs).then_some(audience);
+    config.keys.seen = Arc::default();
     Arc::new(position)
 }
 

@@ -90,14 +90,14 @@ pub(super) fn advise(layer: InspectedLayer<'_>, route: &str, causes: &[Cause]) -
     }
     if causes.iter().any(|cause| matches!(cause, Cause::NoPartition(_))) {
         parts.push(
-            "return one from `Identity::partition_by`, and put the middleware that finds the user outside the layer"
+            "return one from `Identity::partition_by` or `partition_by_extension`, and put the middleware that finds the user outside the layer"
                 .into(),
         );
     }
     if !extensions.is_empty() {
         parts.push(format!(
-            "for a user or a tenant, set `Identity::partition_by`; for a session or a nonce, move its middleware inside the layer; only \
-             if an extension is equal for all clients, or nothing inside the layer reads it, declare it with \
+            "for a user or a tenant, set `Identity::partition_by_extension`; for a session or a nonce, move its middleware inside the \
+             layer; only if an extension is equal for all clients, or nothing inside the layer reads it, declare it with \
              `ignore_extensions({extensions:?})`"
         ));
     }

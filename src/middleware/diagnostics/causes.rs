@@ -249,8 +249,9 @@ fn causes_of_bypass(layer: InspectedLayer<'_>, head: &Parts, key: &KeyInputs, me
         }
     }
 
-    if identity.checks_extensions(has_partition) {
-        causes.extend(config.cache.extensions.unknown(&head.extensions).into_iter().map(Cause::Extension));
+    if identity.checks_extensions() {
+        let unknown = config.cache.extensions.unknown(&head.extensions).into_iter();
+        causes.extend(unknown.filter(|name| !identity.covers_extension(name, has_partition)).map(Cause::Extension));
     }
     let names = key.by_default.iter().map(|(name, _)| name);
     let unique = names.filter(|name| name.len() <= MAX_NAME && config.keys.seen.is_unique(name));

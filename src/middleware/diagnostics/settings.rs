@@ -7,6 +7,7 @@ use http::request::Parts;
 use super::inspection::{InspectedLayer, identity_guide};
 use crate::{
     middleware::request::{
+        build::EXECUTABLE,
         identity::Partitioning,
         nesting::{is_inside_partition, widens_inherited_method},
         route_name::route_name,
@@ -29,6 +30,7 @@ fn keep_partition(layer: InspectedLayer<'_>) -> &'static str {
 pub(super) fn inspect(layer: InspectedLayer<'_>) {
     inspect_clone(layer);
     inspect_switches(layer);
+    inspect_build(layer);
 
     let options = &layer.config.limits.options;
     if let Some(limiter) = &layer.config.limiter
@@ -36,6 +38,22 @@ pub(super) fn inspect(layer: InspectedLayer<'_>) {
         && !options.refuses_late
     {
         limiter.warn_of_bypass();
+    }
+}
+
+/// Warns if a layer's keys have the random id of an unreadable executable.
+fn inspect_build(layer: InspectedLayer<'_>) {
+    let config = layer.config;
+    if config.keys.audience.is_some()
+        && config.build_id.is_empty()
+        && !config.is_in_process
+        && let Some(error) = &EXECUTABLE.error
+    {
+        log_due!(
+            WARN ONCE, layer.warnings, "unreadable executable";
+            "the layer {layer:?} has a random build id, and shares no response with other replicas, because the executable cannot be \
+             read ({error}): set `build_id` to the commit or the image of this build"
+        );
     }
 }
 

@@ -56,7 +56,7 @@ use crate::{
 /// A call with `authorization` or a similar header bypasses the layer, unless [`Identity`] says otherwise. So does a call
 /// with an [unknown extension](Self::ignore_extensions), such as a user from an interceptor or the `TlsConnectInfo` of tonic's TLS.
 ///
-/// If only some methods return personal data, ignore the credential, and let `partition_by` return a constant for the public methods and
+/// If only some methods return personal data, ignore the credential, and let the partition be a constant for the public methods and
 /// the user for all others, as in the [guide's server](crate::docs::grpc_and_clients).
 /// If the handlers of those methods check permissions, see
 /// [When handlers authorize](crate::docs::getting_started#when-handlers-authorize).
@@ -291,6 +291,12 @@ impl GrpcSingleflightLayer {
         self.set(|config| config.keys.is_outgoing = true)
     }
 
+    /// Names the build whose replies this layer shares, like [`SingleflightLayer::build_id`](crate::SingleflightLayer::build_id).
+    /// Default: a hash of the running executable.
+    pub fn build_id(self, id: &str) -> Self {
+        self.set(|config| config.build_id = id.trim().to_owned())
+    }
+
     /// Sets the maximum size of a request message. A larger call bypasses the layer. Default: 64 KiB.
     ///
     /// # Panics
@@ -518,7 +524,7 @@ impl<S> Layer<S> for GrpcSingleflightLayer {
 
     #[expect(clippy::disallowed_methods, reason = "no client of any replica may have the same id")]
     fn layer(&self, inner: S) -> Singleflight<S, Grpc> {
-        self.context.diagnostics().on_setup(Setup::Done);
+        self.context.finish_setup();
         let mut calls = Arc::clone(&self.calls);
         if self.context.config.keys.is_outgoing {
             Arc::make_mut(&mut calls).client = Some(rand::random());

@@ -20,7 +20,6 @@ use crate::{
             verify::VerifiedShare,
         },
         context::Context,
-        diagnostics::Setup,
         limits::Limits,
         request::{body_key::BodyKey, identity::Identity, key::RequestKey},
         response::{
@@ -366,6 +365,27 @@ impl<M> SingleflightLayer<M> {
         self.set(|config| config.keys.is_outgoing = true)
     }
 
+    /// Names the build of this program. Replicas share a response only if their ids are equal. Default: a hash of the running
+    /// executable, so each deploy starts with a cold cache, and never serves another build's page. An empty id means the default.
+    ///
+    /// | name | if |
+    /// |---|---|
+    /// | the commit | one build has several executables: for several architectures, or because each host compiles or strips its own |
+    /// | the version of all that makes a page | templates, assets, settings or a shared library change without the executable |
+    /// | a constant | the cache must stay warm after a deploy, and you accept [the risks](crate::docs::production#deploys) |
+    ///
+    /// ```
+    /// # use tower_singleflight::{SingleflightLayer, backend::Memory};
+    /// let commit = std::env::var("GIT_COMMIT").unwrap_or_default();
+    /// let layer = SingleflightLayer::new(Memory::new(), "shop").build_id(&commit);
+    /// ```
+    ///
+    /// Writes, purges and invalidations reach the responses of all builds. An [outgoing](Self::outgoing) layer shares its responses with
+    /// all builds, unless it stands inside another one with its name, or its [`Identity`] ignores or adds a credential.
+    pub fn build_id(self, id: &str) -> Self {
+        self.set(|config| config.build_id = id.trim().to_owned())
+    }
+
     /// Sets which requests identify a user, and which users share responses. Default: [`Identity::new`], with which requests that
     /// have credentials bypass the layer.
     ///
@@ -390,7 +410,7 @@ impl<M> SingleflightLayer<M> {
     /// - tower-http's `RequestUri` on a response says where its redirects have ended. Declare it if nothing outside the layer reads
     ///   it. A response that still has reqwest's body needs no declaration.
     /// - The layer cannot tell whether tonic's `TlsConnectInfo` has a client certificate. Declare it if you ask for none, and
-    ///   otherwise partition by the certificate.
+    ///   otherwise [partition by it](Identity::partition_by_extension).
     /// - If a response has an extension for outer middleware, move that middleware inside. Declare the type only if no response
     ///   changes without it.
     ///
@@ -580,8 +600,7 @@ impl<M> SingleflightLayer<M> {
     ///   checked whatever the share. A leak among those is reported immediately.
     /// - **Cost.** A check runs the handler once. A difference costs up to nine more executions and one refill, and later
     ///   checks are skipped to pay for them. Apart from the first hits, all of these stay below twice `share` of the hits
-    ///   over time. An invalidation also removes the other variants of the key, whose refills are not counted. Checks need
-    ///   a spare permit of `max_executions`, and pause while misses queue.
+    ///   over time. Checks need a spare permit of `max_executions`, and pause while misses queue.
     /// - **Coverage.** Stale responses, `HEAD` and ranges are not checked, and responses within a `settle` window are
     ///   checked only for leaks. A 404 counts as changed data, and a failed check changes nothing.
     /// - **Leaks.** A personal response, a 401, a 403 or a clock invalidates nothing, because the refill could publish another
@@ -593,7 +612,7 @@ impl<M> SingleflightLayer<M> {
     ///   to have a clock.
     /// - **JSON.** With the feature `json`, the order of members is ignored in an uncompressed JSON body of up to 64 KiB, and
     ///   so are its `ETag` and checksum headers.
-    /// - **Wrong diagnoses.** A deploy without a purge, or a clock that shows only minutes, is reported as outdated
+    /// - **Wrong diagnoses.** A deploy under a constant [`build_id`](Self::build_id), or a clock that shows only minutes, is reported as outdated
     ///   data. Data that changes every second is taken for a clock. If the request body has a wrapper that the layer
     ///   cannot make, recognizing a clock needs a hit every few seconds.
     /// - **Warnings** appear at most once a minute per route, plus once for refusals, and contain no body or header values.
@@ -646,7 +665,7 @@ impl<S, M: Clone> Layer<S> for SingleflightLayer<M> {
     fn layer(&self, inner: S) -> Singleflight<S, M> {
         #[cfg(feature = "admin")]
         add_layer(&self.context);
-        self.context.diagnostics().on_setup(Setup::Done);
+        self.context.finish_setup();
         Singleflight { inner, context: Arc::clone(&self.context), traffic: self.traffic.clone() }
     }
 }

@@ -230,7 +230,7 @@ async fn inspect(context: &Context, page: &PageAddress, host: &Authority) -> Ins
             }
             _ => continue,
         };
-        match cached(context, key).await {
+        match cached(context, key, page.path.path()).await {
             Ok(Some(found)) => return Inspection { layer, ..found },
             Ok(None) => {}
             Err(error) => {
@@ -246,12 +246,21 @@ async fn inspect(context: &Context, page: &PageAddress, host: &Authority) -> Ins
 }
 
 /// Reads the response under `key`, and all variants of its URI that this process knows. The best one comes first.
-async fn cached(context: &Context, key: Key) -> Result<Option<Inspection>, BackendError> {
-    let known = context.shared.known_variants.of(key.primary());
+async fn cached(context: &Context, key: Key, path: &str) -> Result<Option<Inspection>, BackendError> {
+    let mut keys = context.shared.known_variants.of(key.primary());
+    for likely in context.shared.known_variants.on_routes(&key, path).into_iter().chain([key]) {
+        if keys.iter().all(|(known, _)| *known != likely) {
+            keys.push_back((likely, Vec::new()));
+        }
+    }
+
     let (mut best, mut variants) = (None::<(u8, &str, CachedResponse)>, Vec::new());
-    let unknown = if known.iter().any(|(known, _)| *known == key) { None } else { Some((key, Vec::new())) };
-    for (key, headers) in unknown.into_iter().chain(known) {
-        let stored = context.engine.get_at_any_age(&key).await?.filter(|stored| !stored.for_waiters);
+    for (key, headers) in keys {
+        let stored = context
+            .engine
+            .get_at_any_age(&key)
+            .await?
+            .filter(|stored| !stored.for_waiters && !stored.value.is_foreign());
         let Some(stored) = stored.and_then(|stored| stored.judged(context, Use::InsteadOfError)) else {
             continue;
         };
@@ -293,7 +302,7 @@ fn why_missing(context: &Context, page: &PageAddress) -> String {
     if cache.ttl.is_zero() && cache.stale_while_revalidate.is_zero() && cache.http.is_none() && cache.share.is_none() {
         return "This layer has no TTL: only requests that wait at the same time share a response.".to_owned();
     }
-    "This replica knows no cached response. For a host that only other replicas serve, enter the whole URL. Responses for single \
-     users are known only to the replica that stored them."
+    "This replica knows no cached response. It looks only for those of its own build, on the routes and for the kinds of clients that \
+     it has served. For a host that only other replicas serve, enter the whole URL."
         .to_owned()
 }

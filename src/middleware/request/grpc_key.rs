@@ -172,7 +172,11 @@ impl CallKeys {
             }
             _ => key,
         };
-        Ok(key.finish().with_route(route_id(head, keys.is_outgoing, None)))
+        let key = key.finish();
+        Ok(match keys.audience {
+            Some(audience) => audience.variant(&key, route_id(head, keys.is_outgoing, None), &[]),
+            None => key,
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 pub(crate) mod cookies;
 pub(crate) mod ignored;
 
-use std::{fmt, panic::Location, sync::Arc};
+use std::{any::type_name, fmt, panic::Location, sync::Arc};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -31,7 +31,7 @@ use crate::{key::Key, semantics::headers::header_name};
 /// `workspace`, `xsid`.
 ///
 /// A request with an [unknown extension](crate::SingleflightLayer::ignore_extensions) bypasses too, because outer middleware may have
-/// put its user there. Use [`partition_by`](Self::partition_by) to give each user their own responses.
+/// put its user there. Use [`partition_by_extension`](Self::partition_by_extension) to give each user their own responses.
 ///
 /// These headers do not identify a user:
 ///
@@ -51,7 +51,7 @@ use crate::{key::Key, semantics::headers::header_name};
 /// // Middleware outside the layer has verified the token and left the user in the extensions, so a revoked token gets no hit.
 /// // 20 tabs of one user are one execution, and two users never share a response.
 /// # #[derive(Clone)] struct User(String);
-/// let per_user = Identity::new().partition_by(|request| request.extensions.get::<User>().map(|user| user.0.clone()));
+/// let per_user = Identity::new().partition_by_extension(|_, User(name)| Some(name.clone()));
 /// let layer = SingleflightLayer::new(Memory::new(), "profile").identity(per_user);
 ///
 /// // An outer layer has checked the user, and left the tenant in the extensions. The handlers read nothing else about the user.
@@ -59,7 +59,7 @@ use crate::{key::Key, semantics::headers::header_name};
 /// # #[derive(Clone)] struct Tenant(String);
 /// let per_tenant = Identity::new()
 ///     .ignore_header("authorization")
-///     .partition_by(|request| request.extensions.get::<Tenant>().map(|tenant| tenant.0.clone()));
+///     .partition_by_extension(|_, Tenant(name)| Some(name.clone()));
 ///
 /// // The handler does not read the cookies for statistics.
 /// let guests = Identity::new().ignore_cookies(["_ga", "_ga_*"]);
@@ -72,6 +72,8 @@ pub struct Identity {
     ignored_cookies: Vec<Box<str>>,
     pub(crate) rfc9111_authorization: bool,
     partition: Option<Arc<Partition>>,
+    /// The names of the extensions that `partition` stands for.
+    partition_extensions: Vec<&'static str>,
     partitioning: Partitioning,
     /// The layer has `public(true)`: it removes credentials from a read, so they neither make it bypass nor split its key.
     pub(crate) is_public: bool,
@@ -109,7 +111,7 @@ impl Identity {
     /// ```
     /// # use tower_singleflight::{Identity, SingleflightLayer, backend::Memory};
     /// # #[derive(Clone)] struct Tenant(String);
-    /// let per_tenant = Identity::new().partition_by(|request| request.extensions.get::<Tenant>().map(|tenant| tenant.0.clone()));
+    /// let per_tenant = Identity::new().partition_by_extension(|_, Tenant(name)| Some(name.clone()));
     /// let orders = SingleflightLayer::new(Memory::new(), "shop").identity(per_tenant);
     /// let help_pages = orders.clone().identity(Identity::unpartitioned());
     /// ```
@@ -183,7 +185,7 @@ impl Identity {
     }
 
     /// Partitions the cache per user or tenant: requests share responses only if `partition` returns the same bytes for them.
-    /// Default: no partition.
+    /// Replaces any earlier partition. Default: no partition.
     ///
     /// Any headers that identify a user must also be equal. To share responses among all users of a tenant or role,
     /// [ignore](Self::ignore_header) those headers.
@@ -191,14 +193,47 @@ impl Identity {
     /// Return a user that middleware outside the layer has verified. If you return a raw credential that only the handler verifies, a
     /// revoked credential still receives its cached responses until they expire or a write invalidates them.
     ///
-    /// A request with a partition may have any extension, so the bytes must cover all that the handler reads from those. If `partition`
-    /// returns `None`, the defaults apply: a request that identifies a user, or has an unknown extension, bypasses. A response with
-    /// `private` or `Set-Cookie` is never shared. Backends store a hash of the bytes.
+    /// If `partition` returns `None`, the defaults apply, so a request that identifies a user bypasses. So does any request with an
+    /// [unknown extension](crate::SingleflightLayer::ignore_extensions), even if `partition` reads it: use
+    /// [`partition_by_extension`](Self::partition_by_extension) for that. A response with `private` or `Set-Cookie` is never shared.
+    /// Backends store a hash of the bytes.
     pub fn partition_by<T: AsRef<[u8]>>(
         mut self,
         partition: impl Fn(&Parts) -> Option<T> + Send + Sync + 'static,
     ) -> Self {
         self.partition = Some(Arc::new(move |head| partition(head).map(|partition| partition.as_ref().to_vec())));
+        self.partition_extensions.clear();
+        self.partitioning = Partitioning::Set;
+        self
+    }
+
+    /// Like [`partition_by`](Self::partition_by), for a user or a tenant that outer middleware has left in an extension of the type `E`.
+    /// A request without that extension has no partition. Default: no partition.
+    ///
+    /// A request that receives a partition may have this extension, so the bytes must cover all that handlers read from it. Any other
+    /// [unknown extension](crate::SingleflightLayer::ignore_extensions) still makes it bypass: a page that also depends on a `User`
+    /// is never shared within a `Tenant`.
+    ///
+    /// This divides an earlier partition further. A request then has a partition only if each closure returns one.
+    ///
+    /// ```
+    /// # use tower_singleflight::Identity;
+    /// # #[derive(Clone)] struct Tenant(String);
+    /// # #[derive(Clone)] struct User { id: u64 }
+    /// let per_tenant = Identity::new().partition_by_extension(|_, Tenant(name)| Some(name.clone()));
+    /// let per_user = per_tenant.clone().partition_by_extension(|_, user: &User| Some(user.id.to_string()));
+    /// ```
+    pub fn partition_by_extension<E: Send + Sync + 'static, T: AsRef<[u8]>>(
+        mut self,
+        partition: impl Fn(&Parts, &E) -> Option<T> + Send + Sync + 'static,
+    ) -> Self {
+        let earlier = self.partition.take();
+        self.partition = Some(Arc::new(move |head| {
+            let own = partition(head, head.extensions.get()?)?;
+            let Some(earlier) = &earlier else { return Some(own.as_ref().to_vec()) };
+            Some(Key::builder(earlier(head)?).part(own).finish().canonical().to_vec())
+        }));
+        self.partition_extensions.push(type_name::<E>());
         self.partitioning = Partitioning::Set;
         self
     }
@@ -208,8 +243,14 @@ impl Identity {
     }
 
     /// Returns whether a request bypasses if it has an unknown extension.
-    pub(crate) fn checks_extensions(&self, has_partition: bool) -> bool {
-        !has_partition && self.partitioning != Partitioning::Waived
+    pub(crate) fn checks_extensions(&self) -> bool {
+        self.partitioning != Partitioning::Waived
+    }
+
+    /// Returns whether the partition of a request stands for its extension with this name.
+    #[inline]
+    pub(crate) fn covers_extension(&self, name: &str, has_partition: bool) -> bool {
+        has_partition && self.partition_extensions.contains(&name)
     }
 
     /// Notes the caller if this identity drops the partition of the identity that it replaces. `public` is a setting of the layer, and stays.

@@ -10,6 +10,7 @@ use http::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
+    audience::Audience,
     classify::Scan,
     header_kind::{HeaderKind, is_forwarding, may_contain_query, without_addresses},
     header_sets::{HeaderSet, HeaderSets, SetHash, UniqueValue},
@@ -313,7 +314,7 @@ impl<'a> RequestKey<'a> {
     }
 
     /// Returns the key for the layer `layer`, or `None` if the request has none.
-    pub(crate) fn finish(mut self, layer: &str) -> Option<Key> {
+    pub(crate) fn finish(mut self, layer: &str, audience: Option<Audience>) -> Option<Key> {
         self.add_spelling();
         if self.header_set.is_none() {
             self.add_forwarded();
@@ -323,12 +324,17 @@ impl<'a> RequestKey<'a> {
             return None;
         }
         let pattern = self.pattern.as_ref().map(|(pattern, _)| &**pattern);
-        let primary = self.primary(layer).with_route(route_id(self.head, self.is_outgoing, pattern));
+        let primary = self.primary(layer);
+        let variant_for = |value: &[u8]| match audience {
+            Some(audience) => audience.variant(&primary, route_id(self.head, self.is_outgoing, pattern), value),
+            None => primary.variant(value),
+        };
         // A request without any header has a variant too: the response under the key of its URI may have depended on one.
         Some(match (self.variant, self.header_set) {
-            (Some(variant), Some(hash)) => primary.variant(bounded(variant.part(hash).finish().canonical())),
-            (Some(variant), None) => primary.variant(bounded(variant.finish().canonical())),
-            (None, Some(hash)) => primary.variant(hash),
+            (Some(variant), Some(hash)) => variant_for(&bounded(variant.part(hash).finish().canonical())),
+            (Some(variant), None) => variant_for(&bounded(variant.finish().canonical())),
+            (None, Some(hash)) => variant_for(&hash),
+            (None, None) if audience.is_some() => variant_for(&[]),
             (None, None) => primary,
         })
     }
@@ -562,6 +568,8 @@ pub(crate) struct Keys {
     pub(crate) is_outgoing: bool,
     /// As if each key had [`RequestKey::trust_vary`].
     pub(crate) trusts_vary: bool,
+    /// `None` for a layer around a client that all programs can share: its responses are the upstream's, and no check is skipped.
+    pub(crate) audience: Option<Audience>,
     pub(crate) seen: Arc<HeaderSets>,
 }
 
@@ -615,11 +623,7 @@ impl Keys {
         }
         key.add_default_headers(identity, &self.seen)?;
         let kept = key.kept.take();
-        let mut key = key.finish(&self.layer).ok_or(BypassReason::NoKey)?;
-        // Otherwise it could meet the flight of a request with just these headers, through a clone or a build that is not public.
-        if kept.is_some() {
-            key = key.variant("public");
-        }
+        let mut key = key.finish(&self.layer, self.audience).ok_or(BypassReason::NoKey)?;
 
         // Handlers choose a stream, a fragment or a document by `Accept`, and resume a stream after `Last-Event-ID`, without a `Vary`.
         if scan.accepts_events {

@@ -1,6 +1,8 @@
 //! Requests: which ones are coalesced, and which of them are equal.
 
+pub(super) mod audience;
 pub(super) mod body_key;
+pub(super) mod build;
 pub(super) mod classify;
 mod client_class;
 pub(super) mod conditions;
@@ -19,8 +21,6 @@ pub(super) mod nesting;
 pub(super) mod outline;
 pub(super) mod paths;
 pub(super) mod pattern;
-#[expect(clippy::disallowed_methods, reason = "what a layer knows about other audiences expires")]
-pub(super) mod places;
 mod platforms;
 pub(super) mod position;
 pub(super) mod probe;

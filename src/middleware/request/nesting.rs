@@ -77,7 +77,7 @@ pub(crate) fn widens_inherited_method(head: &Parts, layer: &Position) -> bool {
         // A dropped partition has its own warning.
         Partitioning::Set | Partitioning::Dropped(_) => false,
         Partitioning::Unset | Partitioning::Waived => {
-            outer.partitioning == Partitioning::Set || layer.ignored != outer.ignored && !layer.ignored.is_empty()
+            outer.partitioning == Partitioning::Set || layer.ignored != outer.ignored && layer.ignored.is_some()
         }
     };
     let mut layers = head.extensions.get::<OuterLayers>().into_iter().flat_map(OuterLayers::iter);

@@ -91,7 +91,7 @@ pub(super) fn is_match<Name>(
 }
 
 /// Returns the names and values of the parameters of `pattern` in `path`, or `None` if it does not match or is invalid.
-pub(super) fn captures<'p, 'v>(pattern: &'p str, path: &'v str) -> Option<Vec<(&'p str, &'v str)>> {
+pub(crate) fn captures<'p, 'v>(pattern: &'p str, path: &'v str) -> Option<Vec<(&'p str, &'v str)>> {
     let mut captured = Vec::new();
     is_match(pieces(pattern), path.as_bytes(), |name, value| captured.push((name, &path[value]))).then_some(captured)
 }

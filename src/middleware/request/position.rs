@@ -1,11 +1,14 @@
 //! The position of a layer among the others on the path of a request, and what it has learned about the layers below it.
 //!
 //! This knowledge only saves waiting and round trips. A layer that lacks it, or has forgotten it, is kept from serving the response of
-//! another layer by the depth that is stored in that response.
+//! another layer by the depth in its key.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use http::{Method, header::HOST, request::Parts};
@@ -13,24 +16,21 @@ use tokio::sync::{Notify, Semaphore};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    grpc_key::MethodPattern,
-    identity::Partitioning,
-    key::Keys,
-    pattern::captures,
-    places::{self, NOTE_INTERVAL, Places},
-    route_name::declared_route,
+    grpc_key::MethodPattern, identity::Partitioning, key::Keys, pattern::captures, route_name::declared_route,
     target::original,
 };
 use crate::{
     bounded::{Pace, Throttle},
     engine::Recent,
     key::Key,
-    middleware::response::access::IgnoredCredentials,
 };
 
 /// The number of paths after which a pattern of an inner router stands for all that match it. It may also match a route without an inner
 /// layer, whose first burst would then not be coalesced, so it is used only where learning path by path does not end.
 const MANY_PATHS: usize = 8;
+
+/// The time after which a note is left in the backend again, which may have been flushed.
+const NOTE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The notes in the backend have a limit, because clients can make up any number of paths.
 const NOTES: Pace = Pace { interval: NOTE_INTERVAL, quiet: NOTE_INTERVAL, burst: (128, NOTE_INTERVAL) };
@@ -45,7 +45,8 @@ pub(crate) struct Position {
     methods: Vec<MethodPattern>,
     /// The number of layers with the same keys that its requests have passed.
     pub(crate) depth: usize,
-    pub(crate) ignored: IgnoredCredentials,
+    /// A hash of the credentials that it ignores.
+    pub(crate) ignored: Option<u64>,
     /// Its own `Invalidation` has a rule or `everything`.
     pub(crate) has_rules: bool,
     pub(crate) has_everything: bool,
@@ -57,8 +58,8 @@ pub(crate) struct Position {
     patterns: Recent<String, usize, 256>,
     /// Wakes the flights of a route when it turns out to have an inner layer.
     watched: Recent<Id, Arc<Notify>>,
-    uris: Recent<Id, UriBelow>,
-    pub(crate) places: Places,
+    /// The URIs for which a request has reached an inner layer.
+    uris: Recent<Id, ()>,
     /// Each route has one turn for a scout, and is closed once a request has succeeded without an inner layer.
     scouts: Recent<Id, Arc<Semaphore>>,
     notes: Throttle,
@@ -74,14 +75,6 @@ enum RouteBelow {
     InnerLayer,
     /// Some of its requests succeed without reaching the inner layer, so each URI is judged separately.
     Mixed,
-}
-
-/// Why a URI is left to an inner layer.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum UriBelow {
-    Reached,
-    /// An inner layer has stored its response, but perhaps in an earlier version of the application.
-    Presumed,
 }
 
 /// The route and the URI of a request that is passed on.
@@ -239,25 +232,6 @@ impl Position {
         self.notes.is_due(NOTES, "inner layer", destination.route)
     }
 
-    /// Returns `true` at most once per key and interval.
-    pub(crate) fn is_refusal_note_due(&self, key: &Key) -> bool {
-        self.notes.is_due(NOTES, "refusal", places::id(key))
-    }
-
-    /// Notes that an inner layer has stored the response to a request.
-    ///
-    /// A layer that sees no routes would otherwise need a flight and a permit for each key, only to pass the request on to a hit. Unless it
-    /// has met an inner layer in this process, a deploy may have removed that layer, and nobody would coalesce the requests.
-    pub(crate) fn presume_inner_layer(&self, head: &Parts, key: &Key) {
-        let uri = Id::of_uri(&head.method, key);
-        if self.route(head).is_none()
-            && let Some(mut uris) = self.uris.lock_if_used()
-            && !uris.contains_key(&uri)
-        {
-            uris.insert(uri, UriBelow::Presumed);
-        }
-    }
-
     pub(crate) fn destination(&self, head: &Parts, key: &Key) -> Destination {
         Destination { route: self.route_or_shape(head), uri: Id::of_uri(&head.method, key) }
     }
@@ -272,20 +246,16 @@ impl Position {
 
     /// Notes that a request has reached an inner layer.
     pub(crate) fn confirm(&self, destination: &Destination) {
-        self.uris.lock().insert(destination.uri, UriBelow::Reached);
+        self.uris.lock().insert(destination.uri, ());
         self.add_route(destination.route);
     }
 
     /// Notes that a request that was passed on has succeeded without an inner layer, so that this layer handles the next one.
     pub(crate) fn refute(&self, destination: &Destination) {
-        let mut uris = self.uris.lock();
         // Middleware lets some clients through, and they must not receive the login page of the others.
-        if uris.get(&destination.uri) == Some(&UriBelow::Reached) {
+        if self.uris.lock().get(&destination.uri).is_some() {
             return;
         }
-        uris.remove(&destination.uri);
-        drop(uris);
-
         self.routes.lock().insert(destination.route, RouteBelow::Mixed);
         self.patterns.lock().clear();
     }

@@ -1,4 +1,4 @@
-//! The number by which a shared response records the route that axum has matched. It is stored, so it must not change.
+//! The number that stands for the route that axum has matched in the [audience](super::audience) of a request.
 
 use std::cell::Cell;
 

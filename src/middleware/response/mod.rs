@@ -1,6 +1,5 @@
 //! Responses: which ones are shared, how long they are cached, and how they are stored.
 
-pub(super) mod access;
 pub(super) mod body_check;
 pub(super) mod cache_status;
 pub(super) mod caching;

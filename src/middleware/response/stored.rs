@@ -9,11 +9,11 @@
 //!
 //! # Compatibility
 //!
-//! A response of another `VERSION` is a cache miss, so the replicas of a rolling deploy share responses only while this format
+//! A response of another `VERSION` is a cache miss, so builds with a common key share responses only while this format
 //! stays the same. New data belongs in an optional field of the backend's record.
 //!
-//! The [`Access`] is the exception, because custom backends and the heads of streams must carry it too. It is written as two more targeted
-//! headers at the end of their list: `sf-access-..`, and then `sf-depth-N`.
+//! The list of targeted headers ends with [`ACCESS`], because 0.2 shares the keys of some `outgoing()` layers. It records the audience of a
+//! response there, and keeps the responses of any audience under those keys.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,10 +21,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::AGE, response::Parts};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    access::{Access, MARK, Mark},
-    selection::{EncodedSelection, Selection},
-};
+use super::selection::{EncodedSelection, Selection};
 use crate::{
     backend::{FreshTime, Tag},
     codec::{Codec, CodecError},
@@ -41,8 +38,8 @@ use crate::{
 
 const VERSION: u8 = 4;
 
-/// The start of the name that stands for [`Head::depth`].
-const DEPTH: &str = "sf-depth-";
+/// Says that a response is for all requests with its key. Other texts after these prefixes name a route, ignored credentials or a depth.
+const ACCESS: [&str; 2] = ["sf-access-0-", "sf-depth-0"];
 
 /// A cached or shared response. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,10 +57,8 @@ struct Head {
     selection: Option<Selection>,
     headers: HeaderMap,
     trailers: Option<HeaderMap>,
-    /// The depth of the layer that made the response.
-    depth: Option<usize>,
-    /// The rest of its access.
-    mark: Option<Mark>,
+    /// It lacks [`ACCESS`], so it may be protected by a check that this layer's requests have not passed.
+    is_foreign: bool,
     /// Not encoded, because the backend's record contains them.
     tags: Vec<Tag>,
     /// A write has expired the response, or made it provisional. The record contains this too.
@@ -92,40 +87,20 @@ impl StoredResponse {
             selection,
             headers,
             trailers,
-            depth: None,
-            mark: None,
+            is_foreign: false,
             tags,
             is_provisional: false,
         };
         Self { head: Arc::new(head), body }
     }
 
-    /// Reserves the response for requests with this access.
-    pub(crate) fn with_access(mut self, access: Access<'_>) -> Self {
-        let head = Arc::make_mut(&mut self.head);
-        head.depth = Some(access.depth);
-        head.mark = Some(access.mark());
-        self
-    }
-
-    /// Returns whether a request with this access may use the response. Any other one may have skipped the middleware that protects it.
-    ///
-    /// A response that does not record its access belongs to nobody. It still decodes, because the index of a key's ranges has none.
-    pub(crate) fn belongs_to(&self, access: Access<'_>) -> bool {
-        self.head.depth == Some(access.depth) && self.head.mark.as_ref().is_some_and(|mark| mark.admits(access))
-    }
-
-    pub(crate) fn has_other_depth(&self, depth: usize) -> bool {
-        self.head.depth.is_some_and(|own| own != depth)
+    /// Returns whether an earlier version has stored the response for another audience, or without recording for whom.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.head.is_foreign
     }
 
     pub(crate) fn directives(&self) -> ResponseDirectives {
         ResponseDirectives::of(&self.head.headers, &self.head.targeted_headers)
-    }
-
-    /// Returns whether a layer below this depth has made the response.
-    pub(crate) fn is_from_below(&self, depth: usize) -> bool {
-        self.head.depth > Some(depth)
     }
 
     pub(crate) fn with_tags(mut self, tags: Vec<Tag>) -> Self {
@@ -215,9 +190,9 @@ impl StoredResponse {
         self.head.selection.as_ref()
     }
 
-    /// Returns whether a request with this access and these headers may receive the response.
-    pub(crate) fn serves(&self, access: Access<'_>, request: &HeaderMap) -> bool {
-        self.belongs_to(access) && self.selection().is_none_or(|selection| selection.matches(request))
+    /// Returns whether a request with these headers may receive the response under its key.
+    pub(crate) fn serves(&self, request: &HeaderMap) -> bool {
+        !self.is_foreign() && self.selection().is_none_or(|selection| selection.matches(request))
     }
 
     /// Returns the status, the headers, the body and the trailers.
@@ -258,9 +233,7 @@ impl Codec<StoredResponse> for ResponseCodec {
     fn encode(&self, stored: &StoredResponse) -> Result<Bytes, CodecError> {
         let StoredResponse { head, body } = stored;
         let freshness = &head.freshness;
-        let depth = head.depth.map(|depth| format!("{DEPTH}{depth}"));
-        let mark = head.mark.as_ref().map(Mark::encode);
-        let access = mark.iter().chain(&depth).map(String::as_str);
+        let access = ACCESS.into_iter().filter(|_| !head.is_foreign);
         let encoded = postcard::to_vec(&EncodedHead {
             status: head.status.as_u16(),
             times_ms: [freshness.age, freshness.lifetime, freshness.stale_while_revalidate, freshness.stale_if_error]
@@ -310,10 +283,10 @@ impl ResponseCodec {
         }
         let status = StatusCode::from_u16(head.status)?;
         let headers = header_map(head.headers)?;
-        let depth = head.targeted_headers.pop_if(|name| name.starts_with(DEPTH));
-        let depth = depth.map(|name| name[DEPTH.len()..].parse()).transpose()?;
-        let mark = head.targeted_headers.pop_if(|name| name.starts_with(MARK));
-        let mark = mark.map(|name| Mark::decode(name, &payload).ok_or("the stored access is malformed")).transpose()?;
+        let is_foreign = !head.targeted_headers.ends_with(&ACCESS);
+        for prefix in ["sf-depth-", "sf-access-"] {
+            head.targeted_headers.pop_if(|name| name.starts_with(prefix));
+        }
         let targeted_headers =
             head.targeted_headers.into_iter().map(HeaderName::try_from).collect::<Result<Vec<_>, _>>()?;
         let directives = ResponseDirectives::of(&headers, &targeted_headers);
@@ -358,8 +331,7 @@ impl ResponseCodec {
                 selection,
                 headers,
                 trailers,
-                depth,
-                mark,
+                is_foreign,
                 tags: Vec::new(),
                 is_provisional: false,
             }),

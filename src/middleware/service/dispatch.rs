@@ -47,6 +47,11 @@ pub(super) fn dispatch<S: InnerService<B, R>, B: Send + 'static, R: InnerBody>(
     route: Route,
 ) -> ResponseFuture<S, B, R> {
     let seen = context.diagnostics().on_request(&mut head, route.is_read());
+    #[cfg(feature = "admin")]
+    if let Route::Coalesce(base, _) = &route {
+        context.shared.known_variants.note_request(&head, base);
+    }
+
     let mut remote_key = None;
     if let Route::Coalesce(base, conditions) = &route
         && let Some(key) = hit_key(context, base, conditions, &head)

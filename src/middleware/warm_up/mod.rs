@@ -16,6 +16,10 @@ use crate::semantics::headers::header_name;
 
 /// Warms up the cache of a service before it accepts traffic.
 ///
+/// A deploy starts with a cold cache, which costs one execution for each page. Warm up if the first visitors must not wait for those.
+/// It fills only the cache of its own build, so run it in the server itself. A separate program needs the server's
+/// [`build_id`](super::SingleflightLayer::build_id), routes and layers. Under a constant id, only a flush leaves the cache cold.
+///
 /// ```
 /// use std::time::Duration;
 ///

@@ -49,8 +49,7 @@ pub(super) async fn store_posted(
         return Response::from_parts(head, ReplyBody::untouched(body));
     };
     let length = shared.length;
-    let draft =
-        Draft { stored: shared.into_stored(config, context.access(&key), &head), cacheability, replaces_cached: false };
+    let draft = Draft { stored: shared.into_stored(config, &head), cacheability, replaces_cached: false };
 
     // The flight begins before the body is read, so that an invalidation in this time prevents that it is stored.
     let (sender, result) = oneshot::channel();

@@ -97,6 +97,8 @@ pub(crate) struct Report {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) pid: u32,
+    /// Its layers can name different ones.
+    pub(crate) builds: Vec<String>,
     /// Replicas in all databases of a server receive a question.
     pub(crate) database: i64,
     /// The time of the report, in milliseconds since 1970.
@@ -316,6 +318,7 @@ impl Report {
 
     /// Sorts the lists, and keeps the top of each.
     pub(crate) fn shorten(&mut self) {
+        top(&mut self.builds, MAX_NAMES, |_| ());
         top(&mut self.connections, MAX_LIST, |_| ());
         top(&mut self.breakers, MAX_LIST, |_| ());
         top(&mut self.layers, MAX_LIST, |layer| Reverse(layer.counts.requests()));

@@ -193,6 +193,11 @@ impl<N: Network> Backend for FaultyBackend<N> {
 }
 
 impl<N: Network> Extras for FaultyBackend<N> {
+    /// So it shares pages with a plain `Memory`, and no seed depends on the id of the executable.
+    fn is_in_process(&self) -> bool {
+        true
+    }
+
     fn upkeep_interval(&self) -> Duration {
         self.state().upkeep_interval
     }

@@ -132,7 +132,8 @@ pub fn build() -> &'static PathBuf {
         build.args(["build", "--quiet", "--all-features", "--examples"]);
         // Other packages enable further features of the dependencies, so Cargo would build the crate and most of those again.
         build.args(
-            ["tower-singleflight", "pages", "quickstart", "compat-replica"].map(|name| format!("--package={name}")),
+            ["tower-singleflight", "pages", "quickstart", "compat-replica", "builds"]
+                .map(|name| format!("--package={name}")),
         );
         build.arg("--manifest-path").arg(workspace.join("Cargo.toml"));
         build.arg("--target-dir").arg(profile.with_file_name(""));

@@ -24,7 +24,7 @@ pub fn cached(
     });
     let per_user = Identity::new()
         .ignore_header("authorization") // tokens change, the user does not
-        .partition_by(|request| request.extensions.get().map(|User(name)| name.clone()));
+        .partition_by_extension(|_, User(name)| Some(name.clone()));
 
     let public = public.layer(layer.clone().public(true));
     // A tuple lists its layers from the outside in.

@@ -121,14 +121,58 @@ async fn declared_type_keeps_its_hits_and_hides_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_partition_or_its_waiver_exempts_a_request() {
-    let per_user =
-        || layer().identity(Identity::new().partition_by(|head| head.extensions.get().map(|User(name)| *name)));
-    let signed_in = || with(with(get(URI), Pool), User("ada"));
+async fn only_a_partition_by_its_extension_or_the_waiver_exempts_a_request() {
+    let per_user = || layer().identity(Identity::new().partition_by_extension(|_, User(name)| Some(*name)));
+    let signed_in = || with(get(URI), User("ada"));
+    let with_pool = || with(signed_in(), Pool);
 
     assert!(matches!(second(per_user(), signed_in).await, Outcome::Hit { .. }));
-    assert!(matches!(second(layer().identity(Identity::unpartitioned()), signed_in).await, Outcome::Hit { .. }));
+    assert!(matches!(second(layer().identity(Identity::unpartitioned()), with_pool).await, Outcome::Hit { .. }));
+    assert_eq!(second(per_user(), with_pool).await, BYPASSED);
     assert_eq!(second(per_user(), || with(get(URI), Pool)).await, BYPASSED);
+
+    let by_name = || Identity::new().partition_by_extension(|_, User(name)| Some(*name));
+    for identity in [
+        Identity::new().partition_by(|head| head.extensions.get().map(|User(name)| *name)),
+        Identity::new().partition_by_extension(|_, User(name)| (*name != "ada").then_some(*name)),
+        by_name().partition_by(|_| Some("all")),
+        by_name().partition_by_extension(|_, _: &Pool| Some("")),
+        Identity::new(),
+    ] {
+        assert_eq!(second(per_user().identity(identity), signed_in).await, BYPASSED);
+    }
+}
+
+/// Fails if the users of a tenant share a page that has their name, or if its guests share none.
+#[tokio::test(start_paused = true)]
+async fn partition_covers_only_the_extensions_that_it_reads() {
+    #[derive(Clone)]
+    struct Tenant(&'static str);
+    let log = Log::install();
+    let per_tenant = Identity::new().partition_by_extension(|_, Tenant(name)| Some(*name));
+    let per_user = per_tenant.clone().partition_by_extension(|_, User(name)| Some(*name));
+    let page = |request: &Request, _| {
+        let extensions = request.extensions();
+        format!("{}/{}", extensions.get::<Tenant>().unwrap().0, extensions.get().map_or("", |User(name)| name))
+    };
+
+    for (identity, users, executions) in [
+        (per_tenant.clone(), &[None][..], 2),
+        (per_user, &[Some("c"), Some("bc")], 4),
+        (per_tenant, &[Some("c"), Some("bc")], 8),
+    ] {
+        log.assert(&[]);
+        let calls = Calls::default();
+        let app = app(&layer().ttl(secs(60)).identity(identity), &calls, page);
+        for tenant in ["a", "ab", "a", "ab"] {
+            for user in users {
+                let request = user.map(User).into_iter().fold(with(get(URI), Tenant(tenant)), with);
+                assert_eq!(text(send(&app, request).await).await, format!("{tenant}/{}", user.unwrap_or_default()));
+            }
+        }
+        assert_eq!(calls.count(), executions);
+    }
+    log.assert(&[&["WARN", "partition_by_extension", &format!("ignore_extensions([{:?}])", type_name::<User>())]]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -196,8 +240,7 @@ async fn log_names_each_type_once_and_the_declaration_restores_the_hits() {
 async fn outer_layer_names_no_type_that_an_inner_one_partitions_by() {
     let log = Log::install();
     let outer = layer().ttl(secs(60));
-    let inner =
-        outer.clone().identity(Identity::new().partition_by(|head| head.extensions.get().map(|User(name)| *name)));
+    let inner = outer.clone().identity(Identity::new().partition_by_extension(|_, User(name)| Some(*name)));
     let app = app(&inner, &Calls::default(), name).layer(outer);
 
     send(&app, with(get(URI), User("ada"))).await;

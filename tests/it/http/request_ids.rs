@@ -53,9 +53,9 @@ async fn request_ids_and_rate_limits_reach_only_the_leader() {
 /// A build that does not know such a header stores it. Fails if a hit has them, or if such a record is a miss.
 #[tokio::test(start_paused = true)]
 async fn request_ids_in_a_stored_record_are_dropped() {
-    let key = Key::builder("http request 4").part("test").part("a.test").part("/report").finish();
+    let key = Key::builder("http request 4").part("test").part("http://a.test").part("/report").finish();
     let memory = Memory::new();
-    let layer = trusting_vary(SingleflightLayer::new(memory.clone(), "test")).ttl(secs(60));
+    let layer = trusting_vary(SingleflightLayer::new(memory.clone(), "test")).outgoing().ttl(secs(60));
     let app = app(&layer, &Calls::default(), |_, _| [("placeholder", "7"), ("x-total-count", "7")]);
     send(&app, get(URI)).await;
 

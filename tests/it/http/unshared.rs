@@ -140,14 +140,21 @@ async fn waiting_requests_run_at_once_after_a_failure_with_no_store() {
 async fn invalid_cached_value_is_a_miss() {
     // A change of the key's layout needs a new version in the first part.
     let path = URI.strip_prefix("http://a.test").unwrap();
-    let key = Key::builder("http request 4").part("test").part("a.test").part(path).finish();
+    let key = Key::builder("http request 4").part("test").part("http://a.test").part(path).finish();
     let key = key.variant(Sha256::digest("headers\n"));
     let memory = Memory::new();
-    let app = app(&SingleflightLayer::new(memory.clone(), "test").ttl(secs(60)), &Calls::default(), |_, _| "fine");
+    let layer = SingleflightLayer::new(memory.clone(), "test").outgoing().ttl(secs(60));
+    let app = app(&layer, &Calls::default(), |_, _| "fine");
     assert_eq!(outcome(&send(&app, get(URI)).await), Outcome::Led);
     let valid = memory.get(&key).await.unwrap().expect("the response is stored under this key").payload;
 
-    let invalid: [&[u8]; 6] = [
+    // Version 0.2 keeps the response of an inner layer under this key.
+    let mut foreign = valid.to_vec();
+    let depth = foreign.windows(10).position(|name| name == b"sf-depth-0").unwrap();
+    foreign[depth + 9] = b'1';
+
+    let invalid: [&[u8]; 7] = [
+        &foreign,
         b"",
         b"\x02",
         b"\x01\xff\xff\xff\xff",

@@ -175,7 +175,7 @@ struct Tenant(&'static str);
 const TENANTS: &[Visitor<'_>] = &[&|user| user.extension(Tenant("acme")), &|user| user.extension(Tenant("globex"))];
 
 fn per_tenant() -> Identity {
-    Identity::new().partition_by(|request| request.extensions.get().map(|Tenant(name)| *name))
+    Identity::new().partition_by_extension(|_, Tenant(name)| Some(*name))
 }
 
 fn orders(layer: SingleflightLayer) -> Router {

@@ -39,7 +39,7 @@ pub fn layers(redis: Redis, keys: Redis) -> (SingleflightLayer, IdempotencyLayer
     let cache = SingleflightLayer::new(redis, "shop")
         .ttl(Duration::from_secs(60))
         .invalidation(invalidation)
-        .identity(Identity::new().partition_by(user));
+        .identity(Identity::new().partition_by_extension(|head, _: &User| user(head)));
     let idempotency =
         IdempotencyLayer::new(keys, "payments", user).exempt(|head| head.extensions.get::<RolledBack>().is_some());
     (cache, idempotency)

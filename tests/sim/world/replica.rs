@@ -152,6 +152,8 @@ fn layer(scenario: &Scenario, backend: impl Backend) -> SingleflightLayer {
     }
 
     let mut layer = SingleflightLayer::new(backend, "world")
+        // With the id of the executable in its keys, a seed would not repeat its run after a rebuild.
+        .build_id("world")
         .ignore_extensions([std::any::type_name::<RequestId>()])
         .ttl(duration(scenario.ttl))
         .stale_while_revalidate(duration(scenario.stale_while_revalidate))

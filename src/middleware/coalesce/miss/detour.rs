@@ -1,22 +1,19 @@
 //! The ways in which a request leaves the path of a plain miss. [`take`] is the point at which each of them enters.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 
-use super::{
-    other_audience::{avoid, meet_audience},
-    steps::{Detour, Miss, Next, SignOfAudience, Step},
-};
+use super::steps::{Detour, Miss, Next, Step};
 use crate::{
     engine::{Announcement, Answer, Uncoordinated, Work, with_permit},
     middleware::{
         body::reply_body::{Reply, ReplyBody},
         coalesce::{
             bypass::{as_bypass, send_counted},
-            delegate::{Awaited, Handover, pass_on},
+            delegate::{Handover, pass_on},
             follow::{Reruns, open_stream},
-            lookup::{accepts_any_fresh_response, find_response},
+            lookup::{MAX_VARIANT_LOOKUPS, accepts_any_fresh_response, find_response},
             queued::{self, Exit, PendingExit},
             respond::{not_modified_if_matches, overloaded, with_outcome},
             revalidate::{add_validators, confirmed, send_conditional},
@@ -41,22 +38,11 @@ pub(super) fn needs_lookup(miss: &Miss<'_>) -> bool {
 }
 
 /// Returns what keeps a request from trying its next variant.
-pub(super) fn before_flight(miss: &mut Miss<'_>) -> Option<Detour> {
-    let position = miss.context.position();
-    let is_first = !mem::replace(&mut miss.search.has_begun, true);
-
-    if miss.search.is_exhausted() {
-        Some(Detour::TooManyVariants)
-    } else if position.has_inner_layer(miss.head(), &miss.key) {
-        Some(Detour::InnerLayer(Handover::Expected))
-    } else if is_first && position.places.due_review(&miss.key).is_some() {
-        Some(Detour::OtherAudience(SignOfAudience::Earlier))
-    } else if miss.first_read.is_none() {
-        let awaited = Awaited::take(miss.context, &miss.key, miss.head())?;
-        Some(Detour::InnerLayer(Handover::Awaited(Box::new(awaited))))
-    } else {
-        None
+pub(super) fn before_flight(miss: &Miss<'_>) -> Option<Detour> {
+    if miss.keys_tried >= MAX_VARIANT_LOOKUPS {
+        return Some(Detour::TooManyVariants);
     }
+    miss.context.position().has_inner_layer(miss.head(), &miss.key).then_some(Detour::InnerLayer(Handover::Expected))
 }
 
 /// Returns what can end the wait of a request for a permit early. A part of a response has no such way out.
@@ -67,7 +53,6 @@ pub(super) fn exit_from_queue<'a>(miss: &Miss<'a>, submission: &Submission) -> O
 pub(super) async fn take(miss: &mut Miss<'_>, detour: Detour) -> Step {
     match detour {
         Detour::InnerLayer(handover) | Detour::LeftQueue(Exit::InnerLayer(handover)) => hand_over(miss, handover).await,
-        Detour::OtherAudience(sign) => meet_audience(miss, sign).await,
         Detour::LeftQueue(Exit::Copy(copy)) => miss.reply(*copy),
         Detour::Stream(submission, announcement, work) => follow_stream(miss, submission, announcement, work).await,
         Detour::Validate(stored) if miss.context.config.cache.stores_no_cache() => {
@@ -82,7 +67,6 @@ pub(super) async fn take(miss: &mut Miss<'_>, detour: Detour) -> Step {
 async fn hand_over(miss: &mut Miss<'_>, handover: Handover) -> Step {
     // A scout keeps its turn until it has its response.
     let _pass = match handover {
-        Handover::Awaited(response) => return miss.reply(*response),
         // The middleware in between has seen a public read without its credentials, so the original starts again.
         Handover::Sent(sent) if miss.spare.is_some() => {
             drop(sent);
@@ -120,13 +104,8 @@ async fn follow_stream(
         Err(joined) => return miss.receive(submission, joined).await,
     };
 
-    let access = context.access(&miss.key);
-    if stream.head.belongs_to(access) {
-        context.remember_variant(&miss.key, &submission.key, &stream.head);
-    } else {
-        avoid(miss, &submission.key, &stream.head);
-    }
-    if submission.request.selects(access, &stream.head) != Some(true) {
+    context.remember_variant(&miss.key, &submission.key, &stream.head);
+    if submission.request.selects(&stream.head) != Some(true) {
         miss.take_back(&submission);
         return Step::Continue(Next::Variant);
     }

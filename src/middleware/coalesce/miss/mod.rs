@@ -4,7 +4,6 @@
 //! Steps other than the wait for the flight are boxed, because the future of every waiting request has room for the largest one.
 
 pub(super) mod detour;
-mod other_audience;
 mod steps;
 #[cfg(test)]
 mod tests;

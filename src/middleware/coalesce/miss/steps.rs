@@ -14,7 +14,7 @@ use crate::{
             delegate::Handover,
             hit::{expects_remote_hit, remote_hit},
             leader::Candidate,
-            lookup::{Lookup, MAX_MOVES, MAX_VARIANT_LOOKUPS, Standby, lookup},
+            lookup::{Lookup, Standby, lookup},
             own_refresh::refresh,
             queued::Exit,
             ranges::part_index::PartRequest,
@@ -51,7 +51,8 @@ pub(crate) struct Miss<'a> {
     pub(crate) part: Option<Arc<PartRequest>>,
     /// Set if the request has expected a hit, and has already tried to read it.
     pub(crate) first_read: Option<Box<MissedVariant>>,
-    pub(super) search: VariantSearch,
+    /// Each response can point to another variant, so the search for its own needs a limit.
+    pub(super) keys_tried: usize,
     /// Its `wait_timeout` counts from here.
     pub(super) started: Instant,
     pub(super) monitored: &'a mut MonitoredRequest,
@@ -69,11 +70,10 @@ pub(super) enum Next {
 }
 
 /// Why a request leaves the path of a plain miss.
+#[expect(clippy::large_enum_variant, reason = "each detour is boxed as a whole")]
 pub(super) enum Detour {
-    /// Nesting: an inner layer decides about the request, or has done so.
+    /// An inner layer decides about the request, or has done so.
     InnerLayer(Handover),
-    /// Places: another build or port may use the same key.
-    OtherAudience(SignOfAudience),
     /// The request has stopped waiting for a permit.
     LeftQueue(Exit),
     /// Another request is still producing the body.
@@ -83,45 +83,9 @@ pub(super) enum Detour {
     TooManyVariants,
 }
 
-/// Why another audience may use the key of a request.
-pub(super) enum SignOfAudience {
-    /// It did so earlier, and may have gone since.
-    Earlier,
-    /// The flight has answered with its response.
-    Response(Submission, StoredResponse, Source),
-    /// The responses under this key cannot be shared, which may be due to its refusals.
-    Uncacheable(Key),
-    /// The work under this key keeps failing, which may be due to its 404s. The request itself has its answer.
-    Failures(Submission, Answer<StoredResponse>),
-}
-
 impl From<Detour> for Step {
     fn from(detour: Detour) -> Self {
         Self::Continue(Next::Detour(Box::new(detour)))
-    }
-}
-
-/// How far a request has come in the search for its variant. Each response can point to another key, so the search needs a limit.
-#[derive(Default)]
-pub(super) struct VariantSearch {
-    keys_tried: usize,
-    /// Another audience has taken one of those keys, so the request may try further ones.
-    pub(super) has_moved: bool,
-    /// It has begun, so the place of its key was reviewed if that was due.
-    pub(super) has_begun: bool,
-}
-
-impl VariantSearch {
-    pub(super) fn is_exhausted(&self) -> bool {
-        let further_keys = if self.has_moved { MAX_MOVES } else { 0 };
-        self.keys_tried >= MAX_VARIANT_LOOKUPS + further_keys
-    }
-
-    /// Lets the request try as many keys as a new one.
-    pub(super) fn start_over(&mut self) -> Step {
-        self.keys_tried = 0;
-        self.has_moved = false;
-        Step::Continue(Next::Variant)
     }
 }
 
@@ -134,7 +98,6 @@ impl<'a> Miss<'a> {
         started: Instant,
         monitored: &'a mut MonitoredRequest,
     ) -> Self {
-        let search = VariantSearch::default();
         Self {
             context,
             key,
@@ -144,7 +107,7 @@ impl<'a> Miss<'a> {
             is_original: false,
             part: None,
             first_read: None,
-            search,
+            keys_tried: 0,
             started,
             monitored,
         }
@@ -167,7 +130,7 @@ impl<'a> Miss<'a> {
 
     /// Makes the request the work of a flight. The work runs only if the request leads.
     pub(super) fn submit(&mut self, variant: Key) -> (Submission, Work<StoredResponse>) {
-        self.search.keys_tried += 1;
+        self.keys_tried += 1;
         let config = &self.context.config;
         let ancestors = ancestor_flights(&self.head().headers, &self.key);
         let request = SubmittedRequest::new(self.take_request());
@@ -206,16 +169,6 @@ impl<'a> Miss<'a> {
         (answer, waiter): Joined<StoredResponse>,
     ) -> Step {
         submission.waiter = waiter;
-        if let Answer::Value(_, Source::Uncoordinated(Uncoordinated::Poisoned))
-        | Answer::Running(Some(Uncoordinated::Poisoned)) = answer
-        {
-            return Detour::OtherAudience(SignOfAudience::Failures(submission, answer)).into();
-        }
-        self.respond(submission, answer).await
-    }
-
-    /// Makes the response from an answer.
-    pub(super) async fn respond(&mut self, mut submission: Submission, answer: Answer<StoredResponse>) -> Step {
         match answer {
             Answer::Value(stored, source) => self.receive_shared(submission, stored, source).await,
             Answer::NotShared => self.receive_own(submission, Outcome::Led, None).await,
@@ -240,9 +193,9 @@ impl<'a> Miss<'a> {
             return self.reply_with_own(own, Outcome::Led, None);
         }
 
-        let access = context.access(&self.key);
-        if !stored.belongs_to(access) {
-            return Detour::OtherAudience(SignOfAudience::Response(submission, stored, source)).into();
+        // It would answer each flight until it expires.
+        if stored.is_foreign() {
+            Box::pin(context.engine.invalidate_within_budget(&submission.key)).await;
         }
         context.remember_variant(&self.key, &submission.key, &stored);
         // After any other source, the answer stays in place: `reclaim` needs it if the shared response does not fit this request.
@@ -253,7 +206,7 @@ impl<'a> Miss<'a> {
         }
 
         // `Vary` may have selected the response by other headers than those of this request.
-        let is_own_variant = submission.request.selects(access, &stored) == Some(true);
+        let is_own_variant = submission.request.selects(&stored) == Some(true);
         if is_own_variant && !stored.freshness().is_always_validated {
             self.request = submission.request.reclaim_if_unneeded();
             return self.reply(stored_to_response(&context.config, stored, source));
@@ -293,10 +246,7 @@ impl<'a> Miss<'a> {
         }
 
         self.take_back(&submission);
-        match reason {
-            Uncoordinated::Uncacheable => Detour::OtherAudience(SignOfAudience::Uncacheable(submission.key)).into(),
-            reason => Step::Continue(Next::Bypass(reason.into())),
-        }
+        Step::Continue(Next::Bypass(reason.into()))
     }
 
     /// Answers with the result of the request's own work. `outcome` applies unless the leader has chosen another one. `waiter` keeps

@@ -43,7 +43,7 @@ async fn beside_other_variant(source: Source, has_own_response: bool) -> Reply {
     let (head, ()) = Response::builder().header("vary", "accept-language").body(()).unwrap().into_parts();
     let selection = Selection::of_response(&head.headers, None, &headers_of(&[("accept-language", "de")]));
     let german = StoredResponse::new(&head, Freshness::default(), &[], selection, "German".into(), None);
-    match miss.respond(submission, Answer::Value(german.with_access(context.access(&key)), source)).await {
+    match miss.receive(submission, (Answer::Value(german, source), None)).await {
         Step::Break(Ok(response)) => response,
         _ => panic!("a request that was sent cannot try another variant"),
     }

@@ -37,7 +37,10 @@ pub(crate) async fn warm(miss: &mut Miss<'_>, mark: WarmUpRequest) -> ReplyResul
                 Some(detour) => detour.into(),
             },
             Next::Detour(detour) => detour::take(miss, *detour).await,
-            Next::Bypass(reason) if mark.waits_after(reason).await => miss.search.start_over(),
+            Next::Bypass(reason) if mark.waits_after(reason).await => {
+                miss.keys_tried = 0;
+                Step::Continue(Next::Variant)
+            }
             Next::Bypass(reason) => return refuse(miss, reason),
         };
         match step {
@@ -55,7 +58,7 @@ async fn fill_variant(miss: &mut Miss<'_>, mark: &WarmUpRequest) -> Step {
     let joined = miss.join_or_lead(&submission, Read::Skipped, work).await;
 
     match &joined.0 {
-        Answer::Value(stored, _) if stored.belongs_to(context.access(&miss.key)) => mark.shared(stored),
+        Answer::Value(stored, _) if !stored.is_foreign() => mark.shared(stored),
         Answer::NotShared => {
             let Some(own) = submission.own_answer.wait().await else { return miss.without_response(&submission) };
             if let LeaderAnswer::Response(Ok(own)) = &own {

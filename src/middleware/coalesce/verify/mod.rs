@@ -93,7 +93,7 @@ async fn compare(mut check: Check, request: Box<InnerRequest>, mut turn: Turn, i
     let context = Arc::clone(&check.context);
     let Context { config, engine, .. } = &*context;
     let stored = if is_outage { engine.outage_copy(&check.key) } else { engine.get_fresh(&check.key).await };
-    let stored = stored.filter(|stored| stored.value.serves(context.access(&check.key), &request.head.headers))?;
+    let stored = stored.filter(|stored| stored.value.serves(&request.head.headers))?;
     let age = stored.stored_at.elapsed();
 
     // A miss could read from the primary now, and the check must not compare that with a lagging standby.

@@ -198,7 +198,7 @@ impl Verifier {
             (producer != Some(sender) && (has_credential(sender) || producer.is_some_and(has_credential)))
                 .then_some(sender)
         };
-        !context.access(key).ignored.is_empty() && needs_first_check(&self.routes, context, head, crossing)
+        context.position().ignored.is_some() && needs_first_check(&self.routes, context, head, crossing)
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {

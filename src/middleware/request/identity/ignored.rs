@@ -1,4 +1,4 @@
-//! The part of an [`Identity`] that a shared response records.
+//! The part of an [`Identity`] that selects the [audience](crate::middleware::request::audience) of a layer.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,11 @@ use http::HeaderName;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Identity;
-use crate::middleware::{request::header_kind::is_identity, response::access::IgnoredCredentials};
+use crate::middleware::request::header_kind::is_identity;
 
-/// Returns the credentials that a layer ignores. The order of its settings counts only where it changes their effect.
-pub(crate) fn ignored_credentials(identity: &Identity) -> IgnoredCredentials {
+/// Returns a hash of the credentials that a layer ignores, or `None` for the defaults. The order of its settings counts only where it changes
+/// their effect.
+pub(crate) fn ignored_credentials(identity: &Identity) -> Option<u64> {
     let names = identity.headers.iter().map(|(name, _)| name);
     let (ignored, added): (Vec<_>, Vec<_>) = names.partition(|name| identity.setting(name) == Some(false));
     let is_exception = |name: &HeaderName| {
@@ -28,12 +29,11 @@ pub(crate) fn ignored_credentials(identity: &Identity) -> IgnoredCredentials {
     if identity.rfc9111_authorization {
         settings.insert("rfc9111".into());
     }
-
     if identity.is_public {
         settings.insert("public".into());
     }
+    settings.extend(identity.ignored_cookies.iter().map(|name| format!("cookie {name}")));
 
     let hash = settings.iter().fold(0, |hash, setting| xxh3_64_with_seed(setting.as_bytes(), hash));
-    let cookies: BTreeSet<_> = identity.ignored_cookies.iter().map(AsRef::as_ref).collect();
-    IgnoredCredentials::new((!settings.is_empty()).then_some(hash), cookies)
+    (!settings.is_empty()).then_some(hash)
 }

@@ -14,7 +14,7 @@ fn head(uri: &str, lines: &[(&str, &str)]) -> Parts {
 
 fn refined(refine: impl Fn(RequestKey<'_>) -> RequestKey<'_>, uri: &str, lines: &[(&str, &str)]) -> Option<Key> {
     let head = head(uri, lines);
-    refine(RequestKey::new(&head, Scan::of(&head.headers))?).finish("test")
+    refine(RequestKey::new(&head, Scan::of(&head.headers))?).finish("test", None)
 }
 
 fn key(uri: &str, lines: &[(&str, &str)]) -> Key {
@@ -99,7 +99,7 @@ fn host_counts_as_it_was_sent() {
 #[test]
 fn layers_differ_by_name() {
     let head = head("/x", &[]);
-    let of = |layer| RequestKey::new(&head, Scan::of(&head.headers)).unwrap().finish(layer);
+    let of = |layer| RequestKey::new(&head, Scan::of(&head.headers)).unwrap().finish(layer, None);
     assert_ne!(of("catalog"), of("search"));
 }
 
@@ -259,7 +259,7 @@ async fn rewritten_uri_makes_a_variant_unless_only_routers_changed_it() {
             let mut response = Response::new(Body::empty());
             let (head, _) = request.into_parts();
             let key = RequestKey::new(&head, Scan::of(&head.headers)).unwrap();
-            response.extensions_mut().insert(key.finish("test").unwrap());
+            response.extensions_mut().insert(key.finish("test", None).unwrap());
             Ok::<_, Infallible>(response)
         });
         let app = match mount {

@@ -2,7 +2,6 @@ use http::Response;
 use proptest::{collection::vec, option, prelude::*};
 
 use super::*;
-use crate::middleware::response::access::IgnoredCredentials;
 
 type OwnedLines = Vec<(String, Vec<u8>)>;
 
@@ -39,8 +38,7 @@ fn stored(
         selection,
         headers,
         trailers,
-        depth: None,
-        mark: None,
+        is_foreign: false,
         tags,
         is_provisional: false,
     };
@@ -63,10 +61,8 @@ fn any_stored() -> impl Strategy<Value = StoredResponse> {
 
 proptest! {
     #[test]
-    fn encoded_response_decodes_to_itself(stored in any_stored(), access in option::of(any::<(usize, u64)>())) {
-        let ignored = &IgnoredCredentials::new(Some(7), ["_ga", "Site-Theme"]);
-        let access = access.map(|(depth, route)| Access { depth, route, ignored });
-        let stored = access.into_iter().fold(stored, StoredResponse::with_access);
+    fn encoded_response_decodes_to_itself(mut stored in any_stored(), is_foreign in any::<bool>()) {
+        Arc::make_mut(&mut stored.head).is_foreign = is_foreign;
         let payload = ResponseCodec.encode(&stored).unwrap();
         prop_assert_eq!(ResponseCodec.decode(payload).unwrap(), stored);
     }
@@ -102,7 +98,8 @@ fn format_is_stable_within_a_version() {
     let headers = vec![("a".into(), b"1".to_vec()), ("a".into(), b"\xff".to_vec())];
     let stored = stored(200, 300, &headers, None, b"hi");
     let payload = ResponseCodec.encode(&stored).unwrap();
-    let head = [200, 1, 150, 1, 172, 2, 1, 0, 0, 0, 2, 1, 1, b'a', 0, 2, 1, b'a', 1, b'1', 1, b'a', 1, 0xff, 0];
+    let times = [200, 1, 150, 1, 172, 2, 1, 0, 0, 0, 2];
+    let head = [&times[..], b"\x03\x01a\x0csf-access-0-\x0asf-depth-0", b"\0\x02\x01a\x011\x01a\x01\xff\0"].concat();
     let expected = [&[4, 0, 0, 0, head.len() as u8], &head[..], b"hi"].concat();
     assert_eq!(payload, expected);
 }
@@ -250,27 +247,28 @@ fn response_with_many_headers_is_stored() {
     );
 }
 
-/// Fails if a response that does not record its whole access is served, or if it no longer decodes.
+/// Fails if a response that an earlier version has stored for another audience, or for an unknown one, is served or no longer decodes.
 #[test]
-fn response_without_a_mark_or_a_depth_belongs_to_nobody() {
-    let access = Access { depth: 0, route: 0, ignored: &IgnoredCredentials::default() };
-    for (has_depth, has_mark) in [(true, true), (true, false), (false, true), (false, false)] {
-        let mut response = stored(200, 1, &Vec::new(), None, b"page");
-        let head = Arc::make_mut(&mut response.head);
-        head.depth = has_depth.then_some(access.depth);
-        head.mark = has_mark.then(|| access.mark());
+fn only_a_response_for_all_requests_of_its_key_is_served() {
+    let payload = ResponseCodec.encode(&stored(200, 1, &Vec::new(), None, b"page")).unwrap();
+    let (head, body) = split(&payload).unwrap();
+    let mut head: EncodedHead<'_> = postcard::from_bytes(head).unwrap();
 
-        let decoded = ResponseCodec.decode(ResponseCodec.encode(&response).unwrap()).unwrap();
-        assert_eq!(decoded.belongs_to(access), has_depth && has_mark, "{decoded:?}");
+    for (access, is_served) in [
+        (&["sf-access-0-", "sf-depth-0"][..], true),
+        (&["sf-access-0-", "sf-depth-1"], false),
+        (&["sf-access-1f-", "sf-depth-0"], false),
+        (&["sf-access-0-ab._ga_*.%41", "sf-depth-0"], false),
+        (&["sf-depth-0"], false),
+        (&[], false),
+    ] {
+        head.targeted_headers = [&["cdn-cache-control"], access].concat();
+        let encoded = postcard::to_vec(&head).unwrap();
+        let payload = [&[VERSION][..], &u32::try_from(encoded.len()).unwrap().to_be_bytes(), &encoded, body].concat();
+
+        let decoded = ResponseCodec.decode(payload.into()).unwrap();
+        assert_eq!(decoded.serves(&HeaderMap::new()), is_served, "{access:?}");
+        assert_eq!(decoded.head.targeted_headers, ["cdn-cache-control"]);
+        assert_eq!(decoded.body(), "page");
     }
-}
-
-/// Fails if the depth is not the last targeted header, where the other replicas of a rolling deploy look for it.
-#[test]
-fn depth_is_encoded_after_the_mark() {
-    let access = Access { depth: 1, route: 0xab, ignored: &IgnoredCredentials::default() };
-    let payload = ResponseCodec.encode(&stored(200, 1, &Vec::new(), None, b"").with_access(access)).unwrap();
-
-    let head: EncodedHead<'_> = postcard::from_bytes(split(&payload).unwrap().0).unwrap();
-    assert_eq!(head.targeted_headers, ["sf-access-ab-", "sf-depth-1"]);
 }

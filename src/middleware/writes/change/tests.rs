@@ -25,7 +25,8 @@ type Content = Full<Bytes>;
 type App = BoxCloneService<Request<Content>, Response<ResponseBody<Content>>, Infallible>;
 
 fn layer(backend: impl Backend) -> SingleflightLayer {
-    SingleflightLayer::new(backend, "test").ttl(Duration::from_secs(3600))
+    // `Memory` has no id of its own, so it would share no page with a backend that wraps it.
+    SingleflightLayer::new(backend, "test").build_id("test").ttl(Duration::from_secs(3600))
 }
 
 /// Returns a service that takes `time` for each `PUT`.

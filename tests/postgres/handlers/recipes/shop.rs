@@ -28,9 +28,8 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) -> Result<(), transport::Error> {
     // Only the methods that this names are shared among users.
-    let identity = Identity::new().ignore_header("authorization").partition_by(|call| match call.uri.path() {
-        GET_PRICE => Some("public".to_owned()),
-        _ => call.extensions.get::<User>().map(|user| user.name.clone()),
+    let identity = Identity::new().ignore_header("authorization").partition_by_extension(|call, user: &User| {
+        Some(if call.uri.path() == GET_PRICE { "public".to_owned() } else { format!("user {}", user.name) })
     });
     let cache = GrpcSingleflightLayer::new(redis.clone(), "shop")
         .methods([GET_PRICE, GET_QUOTE])
