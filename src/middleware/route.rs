@@ -105,7 +105,7 @@ pub(crate) fn by_head(config: &Config, head: &mut Parts, is_body_empty: bool) ->
 /// This is the last check, so that the log does not warn of an extension in a request that would bypass anyway.
 fn complete_key(config: &Config, head: &Parts, key: Key, partition: Option<Vec<u8>>) -> Result<Key, BypassReason> {
     let identity = &config.identity;
-    let is_covered = |name: &str| identity.covers_extension(name, partition.is_some());
+    let is_covered = |name: &str| partition.is_some() && identity.partitions_by(name);
     if identity.checks_extensions() && config.cache.extensions.has_unknown_besides(&head.extensions, is_covered) {
         return Err(BypassReason::Extension);
     }

@@ -85,7 +85,7 @@ impl GrpcSingleflightLayer {
             .share_streams(settings.share_streams.iter().flatten().map(|path| path.0.as_str()))
             .writes(settings.writes.iter().flatten().map(|path| path.0.as_str()))
             .metadata(settings.metadata.iter().flatten().map(|name| name.0.as_str()))
-            .with(&settings.build_id, |layer, id| layer.build_id(&id.0))
+            .with(&BuildId::named(settings.build_id.as_ref()), |layer, id| layer.build_id(id))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.verify, |layer, share| layer.verify(share.0))

@@ -117,7 +117,7 @@ impl<M> SingleflightLayer<M> {
     /// If they turn [`public`](Self::public) on for an [outgoing](Self::outgoing) layer.
     pub fn settings(self, settings: &LayerSettings) -> Self {
         self.with(&settings.public, |layer, is_on| layer.public(*is_on))
-            .with(&settings.build_id, |layer, id| layer.build_id(&id.0))
+            .with(&BuildId::named(settings.build_id.as_ref()), |layer, id| layer.build_id(id))
             .with(&settings.mode, |layer, mode| layer.mode(*mode))
             .with(&settings.shadow_sample, |layer, share| layer.shadow_sample(share.0))
             .with(&settings.verify, |layer, share| layer.verify(share.0))

@@ -10,7 +10,7 @@ use std::{any::type_name, fmt, iter::empty, marker::PhantomData};
 use serde::{
     Deserialize, Deserializer,
     de::{
-        DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, VariantAccess, Visitor,
+        DeserializeSeed, EnumAccess, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, VariantAccess, Visitor,
         value::MapDeserializer,
     },
 };
@@ -31,6 +31,8 @@ pub(super) trait Value: Sized {
     /// Completes "expected ..." in an error.
     const EXPECTED: &str;
     const KIND: ValueKind = ValueKind::Any;
+    /// A verbatim value accepts the integer into which a loader has turned its text, although that has lost its leading zeros.
+    const MAY_BE_DIGITS: bool = false;
 
     /// Parses a scalar. The error names the cause and the remedy.
     fn parse(text: &str) -> Result<Self, String> {
@@ -246,6 +248,13 @@ impl<T: Value> Visitor<'_> for VerbatimReader<'_, T> {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
         parse(self.0, text)
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
+        match T::MAY_BE_DIGITS {
+            true => parse(self.0, &number.to_string()),
+            false => Err(E::invalid_type(Unexpected::Unsigned(number), &self)),
+        }
     }
 }
 

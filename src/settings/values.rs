@@ -267,14 +267,25 @@ macro_rules! named {
 
 /// Verbatim, because the versions `1.10` and `1.1` are different builds.
 #[derive(Clone, Debug)]
-pub(super) struct BuildId(pub(super) String);
+pub(super) struct BuildId(String);
 
 impl Value for BuildId {
     const EXPECTED: &str = "a text such as a commit or a version";
     const KIND: ValueKind = ValueKind::Verbatim;
+    const MAY_BE_DIGITS: bool = true;
 
     fn parse(text: &str) -> Result<Self, String> {
-        Ok(Self(text.to_owned()))
+        match text {
+            "inf" => Err("the loader has read a commit such as 12e4567 as a number: put a letter in front".into()),
+            _ => Ok(Self(text.to_owned())),
+        }
+    }
+}
+
+impl BuildId {
+    /// An empty variable keeps the id from the code.
+    pub(super) fn named(id: Option<&Self>) -> Option<&str> {
+        id.map(|id| id.0.trim()).filter(|id| !id.is_empty())
     }
 }
 

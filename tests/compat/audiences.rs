@@ -67,11 +67,10 @@ pub async fn write(replica: &Replica) {
     }
 }
 
-/// Fails if an audience receives a response of another build, or of another audience, or if it does not keep its own.
+/// Fails if an audience receives the response of another one. Its own may be a miss.
 pub async fn assert_stay_apart(replica: &Replica) {
-    write(replica).await;
     for (request, text) in samples() {
-        assert_serves(replica, &request, ("hit", text)).await;
+        assert_eq!(replica.request(&request, &page(&[], text)).await.content.body, text, "{request:?}");
     }
 
     let strangers = [

@@ -13,7 +13,6 @@ use support::{Server, cluster::Cluster};
 
 use crate::{
     commands::{Command, Held, Key, Layer, Page, Request, Served, Value},
-    fixture::Fixture,
     observe::until,
     process::{Replica, Version},
     samples::{self, assert_whole, get, noise, page, request, value},
@@ -319,7 +318,7 @@ impl<'a> MixedFleet<'a> {
     /// Fails if `b` misses a value, a job, an idempotency key or an invalidation of `a`, or serves a page of `a` wrongly.
     pub async fn stored_data_opens(&self) {
         samples::write(&self.a).await;
-        samples::assert_open(&self.b, Fixture::Release).await;
+        samples::assert_open_beside_the_writer(&self.b).await;
     }
 
     /// Fails if a page that `a` has stored for one header answers a request to `b` with another one, or with none.

@@ -323,6 +323,17 @@ pub async fn assert_open(replica: &Replica) {
     }
 }
 
+/// The same for a replica that need not find the pages.
+pub async fn assert_nothing_is_outdated(replica: &Replica) {
+    for (read, effect) in results(&all()) {
+        if read.is_value() {
+            read.assert_shows(*effect, replica).await;
+        } else if !matches!(effect, Kept) {
+            read.assert_is_current(*effect, replica).await;
+        }
+    }
+}
+
 pub async fn write_by_group(replica: &Replica) {
     apply(&group_writes(), replica, replica).await;
 }

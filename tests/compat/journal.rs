@@ -35,7 +35,8 @@ pub async fn write(replica: &Replica, server: &Server) {
 
 /// Fails if a mismatch does not name the writes in the journal, or if a further route displaces them from its index.
 pub async fn assert_open(replica: &Replica, server: &Server) {
-    leave_fingerprint(replica, server, "x-own-build").await;
+    // The process that stores a record knows its true age.
+    leave_fingerprint(&Replica::start(replica.version, &server.url(), &[]).await, server, "x-own-build").await;
     add(replica, server, "DELETE", "/comments/7", "DELETE /comments/{id}").await;
     assert_differs(replica, &read("x-own-build", "second")).await;
 

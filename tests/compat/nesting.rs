@@ -34,6 +34,15 @@ pub async fn write_depths(replica: &Replica) {
     }
 }
 
+/// Fails if a visitor receives a protected page, or staff the login page. Each page may be a miss.
+pub async fn assert_depths_stay_apart(replica: &Replica) {
+    for path in ["/staff/report", "/staff/home"] {
+        for (request, text) in [(of_visitor(path), "please sign in"), (of_staff(Layer::Guarded, path), "for staff")] {
+            assert_eq!(replica.request(&request, &page(&[], "for staff")).await.content.body, text, "{request:?}");
+        }
+    }
+}
+
 /// Fails if a page of another build is served, or if a visitor receives a protected page.
 pub async fn assert_depths_miss(replica: &Replica) {
     for path in ["/staff/report", "/staff/home"] {

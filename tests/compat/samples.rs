@@ -248,9 +248,9 @@ async fn write_by_default_key(replica: &Replica) {
     replica.request(&by_default_key("PUT", "/written", "b"), &page(&[], "")).await;
 }
 
-/// Fails if such a page returns after its invalidation, or answers a request with other headers or of another build.
+/// Fails if such a page returns after its invalidation, or answers a request with other headers.
 async fn assert_default_key_misses(replica: &Replica) {
-    for (path, shop) in [("/written", "a"), ("/kept", "b"), ("/kept", "a")] {
+    for (path, shop) in [("/written", "a"), ("/kept", "b")] {
         assert_eq!(replica.request(&by_default_key("GET", path, shop), &page(&[], "new")).await.content.body, "new");
     }
 }
@@ -272,9 +272,22 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture) {
     }
     if fixture >= Fixture::Audiences {
         invalidation::assert_provisional_opens(replica).await;
+        audiences::write(replica).await;
         audiences::assert_stay_apart(replica).await;
         shadow::assert_json_is_not_compared(replica).await;
     }
+}
+
+/// The same beside a replica that has just written the samples. Their pages may be hits or misses.
+pub async fn assert_open_beside_the_writer(replica: &Replica) {
+    for (request, page) in pages_of(Fixture::Release) {
+        assert_whole(replica.request(&request, &page).await.content, &page);
+    }
+    assert_open_apart_from_pages(replica, Fixture::Release).await;
+
+    invalidation::assert_nothing_is_outdated(replica).await;
+    nesting::assert_depths_stay_apart(replica).await;
+    audiences::assert_stay_apart(replica).await;
 }
 
 /// Checks the samples that need no page to be a hit: values, jobs, idempotency keys, and the pages that were removed.

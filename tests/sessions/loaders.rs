@@ -161,6 +161,28 @@ fn empty_variables_change_nothing() {
     }
 }
 
+/// Fails if an empty variable erases the id from the code, if a commit of digits stops a deploy, or if two ids become one number.
+#[test]
+fn build_id_is_a_text() {
+    for (text, expected) in [("5f0c1d2", "5f0c1d2"), ("", "any")] {
+        let apply = |settings: &LayerSettings| layer().build_id("any").settings(settings);
+        assert_reads(&[("build_id", text)], apply, layer().build_id(expected));
+    }
+    for text in ["1234567", "12e4567"] {
+        for (loader, settings) in load::<LayerSettings>(&[("build_id", text)]) {
+            match settings {
+                Ok(read) => {
+                    assert_eq!(format!("{:?}", layer().settings(&read)), format!("{:?}", layer().build_id(text)))
+                }
+                Err(error) => {
+                    let needs_quotes = matches!(loader, "toml" | "json") || text.contains('e');
+                    assert!(needs_quotes && error.contains("`build_id`"), "{loader}: {error}");
+                }
+            }
+        }
+    }
+}
+
 #[test]
 fn mistakes_name_their_cause() {
     for (name, text, cause) in [

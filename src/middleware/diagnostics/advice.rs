@@ -1,7 +1,7 @@
 //! The line that names all the causes for which the requests of a route share no response, with their remedies.
 
 use super::inspection::{EXTENSION_GUIDE, HEADER_GUIDE, InspectedLayer, KEY_GUIDE, PUBLIC_GUIDE, identity_guide};
-use crate::middleware::request::header_sets::MAX_NEW_VALUES;
+use crate::middleware::request::{header_sets::MAX_NEW_VALUES, identity::Partitioning};
 
 /// A part of a request, by its name, that keeps it from sharing a response.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,7 +10,7 @@ pub(super) enum Cause {
     MalformedCookie,
     /// A header that may identify a user.
     Credential(String),
-    /// A credential that is ignored only beside a partition, which the request lacks.
+    /// A credential or an extension, with its kind, that is admitted only beside a partition, which the request lacks.
     NoPartition(String),
     Extension(String),
     /// A header that may replace the method or the URI.
@@ -28,7 +28,7 @@ impl Cause {
             Self::Cookie(name) => format!("cookie {name:?} may identify a user"),
             Self::MalformedCookie => "header \"cookie\" is malformed".into(),
             Self::Credential(name) => format!("header {name:?} may identify a user"),
-            Self::NoPartition(name) => format!("header {name:?} comes with no partition"),
+            Self::NoPartition(name) => format!("{name} comes with no partition"),
             Self::Extension(name) => format!("extension `{name}` may differ between clients"),
             Self::Override(name) => format!("header {name:?} may replace the method or the URI"),
             Self::Unique(name) => format!("header {name:?} had {MAX_NEW_VALUES} values without a repeat"),
@@ -72,6 +72,8 @@ pub(super) fn advise(layer: InspectedLayer<'_>, route: &str, causes: &[Cause]) -
 
     let config = layer.config;
     let can_be_public = !config.is_grpc() && !config.keys.is_outgoing && !config.identity.is_public;
+    // A partition says that the pages are not the same for everyone.
+    let can_be_public = can_be_public && config.identity.partitioning() != Partitioning::Set;
     let offers_public = can_be_public && causes.iter().any(|cause| !matches!(cause, Cause::Override(_)));
     if offers_public {
         parts.push(
@@ -90,7 +92,8 @@ pub(super) fn advise(layer: InspectedLayer<'_>, route: &str, causes: &[Cause]) -
     }
     if causes.iter().any(|cause| matches!(cause, Cause::NoPartition(_))) {
         parts.push(
-            "return one from `Identity::partition_by` or `partition_by_extension`, and put the middleware that finds the user outside the layer"
+            "a request has a partition only if it has each type of `Identity::partition_by_extension`, and each closure returns one, \
+             so put the middleware that finds the user outside the layer"
                 .into(),
         );
     }

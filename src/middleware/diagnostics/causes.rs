@@ -233,7 +233,7 @@ fn causes_of_bypass(layer: InspectedLayer<'_>, head: &Parts, key: &KeyInputs, me
         match reason {
             BypassReason::Identity if has_partition || key.added.contains(name) || metadata.contains(name) => {}
             BypassReason::Identity if identity.is_ignored_for_partition(name) => {
-                causes.push(Cause::NoPartition(name.to_string()));
+                causes.push(Cause::NoPartition(format!("header {name:?}")));
             }
             BypassReason::Identity if *name == COOKIE => {
                 let names = identity.unignored_cookies(line).map(|name| name.filter(|name| name.len() <= MAX_NAME));
@@ -250,8 +250,13 @@ fn causes_of_bypass(layer: InspectedLayer<'_>, head: &Parts, key: &KeyInputs, me
     }
 
     if identity.checks_extensions() {
-        let unknown = config.cache.extensions.unknown(&head.extensions).into_iter();
-        causes.extend(unknown.filter(|name| !identity.covers_extension(name, has_partition)).map(Cause::Extension));
+        for name in config.cache.extensions.unknown(&head.extensions) {
+            match identity.partitions_by(&name) {
+                true if has_partition => {}
+                true => causes.push(Cause::NoPartition(format!("extension `{name}`"))),
+                false => causes.push(Cause::Extension(name)),
+            }
+        }
     }
     let names = key.by_default.iter().map(|(name, _)| name);
     let unique = names.filter(|name| name.len() <= MAX_NAME && config.keys.seen.is_unique(name));

@@ -380,8 +380,12 @@ impl<M> SingleflightLayer<M> {
     /// let layer = SingleflightLayer::new(Memory::new(), "shop").build_id(&commit);
     /// ```
     ///
+    /// If the executable cannot be read, the default is random, and the log says so. If its linker has written no build id, all of it is
+    /// hashed, which can take seconds in a debug build: set this, or link with `-Wl,--build-id`. Also set this if you patch the
+    /// executable after linking.
+    ///
     /// Writes, purges and invalidations reach the responses of all builds. An [outgoing](Self::outgoing) layer shares its responses with
-    /// all builds, unless it stands inside another one with its name, or its [`Identity`] ignores or adds a credential.
+    /// all builds whatever their ids, unless it stands inside another one with its name, or its [`Identity`] ignores or adds a credential.
     pub fn build_id(self, id: &str) -> Self {
         self.set(|config| config.build_id = id.trim().to_owned())
     }

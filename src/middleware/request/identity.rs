@@ -247,10 +247,10 @@ impl Identity {
         self.partitioning != Partitioning::Waived
     }
 
-    /// Returns whether the partition of a request stands for its extension with this name.
+    /// Returns whether a partition stands for the extension with this name.
     #[inline]
-    pub(crate) fn covers_extension(&self, name: &str, has_partition: bool) -> bool {
-        has_partition && self.partition_extensions.contains(&name)
+    pub(crate) fn partitions_by(&self, name: &str) -> bool {
+        self.partition_extensions.contains(&name)
     }
 
     /// Notes the caller if this identity drops the partition of the identity that it replaces. `public` is a setting of the layer, and stays.

@@ -173,6 +173,13 @@ async fn partition_covers_only_the_extensions_that_it_reads() {
         assert_eq!(calls.count(), executions);
     }
     log.assert(&[&["WARN", "partition_by_extension", &format!("ignore_extensions([{:?}])", type_name::<User>())]]);
+
+    let per_user = Identity::new().partition_by_extension(|_, Tenant(name)| Some(*name));
+    let per_user = per_user.partition_by_extension(|_, User(name)| Some(*name));
+    send(&app(&layer().identity(per_user), &Calls::default(), page), with(get(URI), Tenant("a"))).await;
+    let [line] = &log.take()[..] else { panic!("the guest has one cause") };
+    assert!(line.contains("Tenant` comes with no partition") && line.contains("each type"), "{line}");
+    assert!(!line.contains("ignore_extensions") && !line.contains("public(true)"), "{line}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -54,7 +54,9 @@ async fn page_shows_flights_of_other_replicas_and_purges() {
     };
     let (flight, here) = (browser.execute(&row("flights")).await, browser.execute(&row("replicas")).await);
     assert!(flight[2].as_str().unwrap().ends_with('s'), "an age: {flight}");
-    assert_ne!(json!(format!("{} (this page)", flight[4].as_str().unwrap())), here[0], "{flight}");
+    let (name, build) = here[0].as_str().unwrap().split_once(" (this page) \n").unwrap();
+    assert_ne!(name, flight[4], "{flight}");
+    assert!(build.len() == 16 && u64::from_str_radix(build, 16).is_ok(), "the id of the executable: {here}");
 
     // The other replica takes over, and its work is short.
     drop(one);
