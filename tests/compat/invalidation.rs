@@ -361,14 +361,10 @@ pub async fn write_provisional(replica: &Replica) {
     }
 }
 
-/// Fails if the window of the write is lost, so that a cache in front could keep an outdated page for its whole `max-age`.
-pub async fn assert_provisional_opens(replica: &Replica) {
-    let new = page(&[("cache-control", "max-age=86400")], "new");
-    for (path, lifetimes) in [("/written", 0..=600), ("/untouched", 86_400..=86_400)] {
-        let request = request(Layer::Provisional, "GET", path, &[], "");
-        let Page { headers, body, .. } = replica.request(&request, &new).await.content;
-        let max_age = headers.iter().find_map(|(_, value)| value.strip_prefix("max-age=")?.parse::<u32>().ok());
-        assert!(body == "new" && max_age.is_some_and(|age| lifetimes.contains(&age)), "{path}: {headers:?} {body}");
+/// Fails if the window of a write lets the page of another build stand in for a new one.
+pub async fn assert_provisional_misses(replica: &Replica) {
+    for path in ["/written", "/untouched"] {
+        get(&Layer::Provisional, path).assert_shows(Removed, replica).await;
     }
 }
 

@@ -271,7 +271,7 @@ pub async fn assert_open(replica: &Replica, fixture: Fixture) {
         nesting::assert_depths_miss(replica).await;
     }
     if fixture >= Fixture::Audiences {
-        invalidation::assert_provisional_opens(replica).await;
+        invalidation::assert_provisional_misses(replica).await;
         audiences::write(replica).await;
         audiences::assert_stay_apart(replica).await;
         shadow::assert_json_is_not_compared(replica).await;
