@@ -16,6 +16,9 @@ use self::valgrind::{Counted, Counts, Redis, built};
 /// The greatest ratios that pass.
 const LIMITS: Cost = [1.05; 3];
 
+/// The key of this scenario is a variant, for its audience, while that of the last release is not.
+const NEW_VARIANT: (&str, Cost) = ("hit, http_caching", [1.15; 3]);
+
 /// The programs in `src/bin`.
 const VERSIONS: [&str; 2] = ["current", "baseline"];
 
@@ -85,9 +88,10 @@ fn main() -> ExitCode {
     for (backend, scenario, requests) in SCENARIOS {
         let name = format!("{backend:?}: {scenario}");
         let [current, baseline] = VERSIONS.map(|version| per_request(version, backend, scenario, requests));
+        let limits = if scenario == NEW_VARIANT.0 { NEW_VARIANT.1 } else { LIMITS };
 
         print!("{name:<34}");
-        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(LIMITS).zip(current.into_iter().zip(baseline))
+        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(limits).zip(current.into_iter().zip(baseline))
         {
             // `Memory` costs Redis nothing.
             if current > 0.0 || baseline > 0.0 {

@@ -172,5 +172,6 @@ async fn invalid_cached_value_is_a_miss() {
         let response = send(&app, get(URI)).await;
         assert_eq!(is_hit(&response), is_valid);
         assert_eq!(text(response).await, "fine");
+        assert!(is_hit(&send(&app, get(URI)).await), "the new response has replaced it");
     }
 }
