@@ -172,7 +172,7 @@ fn build_id_is_a_text() {
         for (loader, settings) in load::<LayerSettings>(&[("build_id", text)]) {
             match settings {
                 Ok(read) => {
-                    assert_eq!(format!("{:?}", layer().settings(&read)), format!("{:?}", layer().build_id(text)))
+                    assert_eq!(format!("{:?}", layer().settings(&read)), format!("{:?}", layer().build_id(text)));
                 }
                 Err(error) => {
                     let needs_quotes = matches!(loader, "toml" | "json") || text.contains('e');
