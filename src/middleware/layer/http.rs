@@ -381,8 +381,8 @@ impl<M> SingleflightLayer<M> {
     /// ```
     ///
     /// If the executable cannot be read, the default is random, and the log says so. If its linker has written no build id, all of it is
-    /// hashed, which can take seconds in a debug build: set this, or link with `-Wl,--build-id`. Also set this if you patch the
-    /// executable after linking.
+    /// hashed, even with this setting, which can take seconds in a debug build: link with `-Wl,--build-id`. If you patch the
+    /// executable after linking, name the build.
     ///
     /// Writes, purges and invalidations reach the responses of all builds. An [outgoing](Self::outgoing) layer shares its responses with
     /// all builds whatever their ids, unless it stands inside another one with its name, or its [`Identity`] ignores or adds a credential.

@@ -18,7 +18,7 @@ use crate::semantics::headers::header_name;
 ///
 /// A deploy starts with a cold cache, which costs one execution for each page. Warm up if the first visitors must not wait for those.
 /// It fills only the cache of its own build, so run it in the server itself. A separate program needs the server's
-/// [`build_id`](super::SingleflightLayer::build_id), routes and layers. Under a constant id, only a flush leaves the cache cold.
+/// [`build_id`](super::SingleflightLayer::build_id), routes and layers. Under a constant id, a deploy needs no warm-up.
 ///
 /// ```
 /// use std::time::Duration;
