@@ -24,6 +24,8 @@ impl WriteOutcome {
             408 | 500.. => Self::Unknown,
             // Precognition validates a form with a dry run of the write.
             _ if is_set("precognition-success") || status.is_client_error() && is_set("precognition") => Self::DryRun,
+            // tower-http's compression replaces the status of a handler that has run by 406.
+            406 => Self::Succeeded,
             ..200 | 400 | 401 | 403..=407 | 410..=417 | 419 | 421 | 422 | 426 | 428 | 429 | 431 | 451 => Self::Refused,
             // A declined payment is recorded and answers 402, and Inertia redirects with a 409.
             _ => Self::Succeeded,

@@ -367,3 +367,16 @@ async fn purge_tags_cover_all_hosts_only_under_everything() {
         assert!(group.get("stock").await.unwrap().is_some());
     }
 }
+
+/// tower-http runs the handler, and then replaces its status if the client accepts none of its encodings.
+#[tokio::test(start_paused = true)]
+async fn write_that_compression_answers_with_406_invalidates() {
+    let commits = Commits::default();
+    let page = commits.page().post(async move || commits.commit());
+    let [writer, reader] =
+        replicas(&Router::new().route("/", page).layer(CompressionLayer::new()), &Invalidation::new());
+    assert_eq!(read(&reader, "/").await, "0");
+
+    let response = send(&writer, request("POST", "/", &[("accept-encoding", "compress, identity;q=0")], "")).await;
+    assert_eq!((response.status(), read(&reader, "/").await), (StatusCode::NOT_ACCEPTABLE, "1".into()));
+}
