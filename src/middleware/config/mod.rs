@@ -10,6 +10,7 @@ pub(super) mod scope;
 pub(super) mod survey;
 pub(super) mod tag_extensions;
 pub(super) mod tags;
+mod usual_spelling;
 pub(super) mod verify;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use http::{Method, request::Parts};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{pattern_index::PatternIndex, rule::Rule, rule_pattern::RulePattern};
+use super::{pattern_index::PatternIndex, rule::Rule, rule_pattern::RulePattern, usual_spelling::respelled};
 use crate::{
     backend::Tag,
     key::Key,
@@ -134,7 +134,7 @@ impl Rules {
                 let Target { pattern, bound } = &self.targets[position];
                 if let Some(mut parameters) = pattern.covers(path) {
                     parameters.retain(|(name, _)| bound.iter().any(|bound| bound == name));
-                    tags.push(target_tag(layer, prefix, pattern, &parameters));
+                    for_each_spelling(&parameters, |values| tags.push(target_tag(layer, prefix, pattern, values)));
                 }
             });
         });
@@ -197,7 +197,9 @@ impl Rules {
                 for read in rule.reads.iter().flat_map(RulePattern::readings) {
                     let bound: Vec<_> = parameters.iter().copied().filter(|(name, _)| rule.binds(read, name)).collect();
                     for prefix in [&b""[..]].into_iter().chain(prefix.as_deref()) {
-                        tags.extend(read.spellings(prefix, &bound).iter().map(|path| tag(layer, path)));
+                        for_each_spelling(&bound, |values| {
+                            tags.extend(read.spellings(prefix, values).iter().map(|path| tag(layer, path)));
+                        });
                     }
                 }
             }
@@ -252,6 +254,14 @@ pub(crate) fn tag_route(layer: &str, head: &Parts, key: Key) -> Key {
     tags.sort_unstable();
     tags.dedup();
     key.with_tags(tags.into())
+}
+
+/// Calls `visit` with the parameters as they are, and in their usual spelling if that differs.
+fn for_each_spelling(parameters: &[(&str, &[u8])], mut visit: impl FnMut(&[(&str, &[u8])])) {
+    visit(parameters);
+    if let Some(usual) = respelled(parameters) {
+        visit(&usual.iter().map(|(name, value)| (*name, &value[..])).collect::<Vec<_>>());
+    }
 }
 
 fn target_tag(layer: &str, prefix: &[u8], pattern: &RoutePattern, parameters: &[(&str, &[u8])]) -> Tag {

@@ -159,3 +159,31 @@ async fn purge_ignores_the_case_of_cache_tag_only() {
         }
     }
 }
+
+/// Fails if a rule tells two spellings of one id apart, in either direction, or takes two ids for one.
+#[tokio::test(start_paused = true)]
+async fn rule_ignores_how_an_id_is_spelt() {
+    const UUID: &str = "/items/0b7e5c1a-9f3d-4c2e-8a6b-1d2f3e4a5b6c";
+    let cases = [
+        ("/items/7", "/items/007", true),
+        ("/items/+7", "/items/%2B07", true),
+        ("/items/-7", "/items/-07", true),
+        ("/items/0", "/items/-00", true),
+        ("/items/beef", "/items/0BEEF", true),
+        ("/items/%C3%A4pfel", "/items/%C3%84PFEL", true),
+        (UUID, "/items/0B7E5C1A9F3D4C2E8A6B1D2F3E4A5B6C", true),
+        ("/files/a/7", "/files/A/07/", true),
+        ("/items/7", "/items/70", false),
+        ("/items/7", "/items/-7", false),
+        ("/items/red-hat", "/items/redhat", false),
+        ("/Items/7", "/items/7", false),
+    ];
+    for (one, other, is_same) in cases {
+        for (read, written) in [(one, other), (other, one)] {
+            let rules = own_uri().route("/items/{id}", ["/items/{id}"]).route("/files/{*path}", ["/files/{*path}"]);
+            let write = request("PUT", written, &[HOST], "");
+            let is_invalidated = Page::at(read).is_invalidated_by(support::layer().invalidation(rules), write).await;
+            assert_eq!(is_invalidated, is_same, "{written} for {read}");
+        }
+    }
+}
