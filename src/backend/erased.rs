@@ -85,7 +85,7 @@ impl AnyBackend {
         result
     }
 
-    /// The same for one key. A backend without windows removes the result instead, unless the write may have failed.
+    /// The same for one key. A backend without windows removes the result instead.
     pub(crate) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
         if write != Write::REMOVAL
             && let Some(result) = self.extras().write_keys(slice::from_ref(key), write).await
@@ -95,18 +95,18 @@ impl AnyBackend {
         if !write.settle.is_zero() {
             cannot_settle();
         }
-        if write.kind == WriteKind::Unknown { Ok(()) } else { self.invalidate(key).await }
+        self.invalidate(key).await
     }
 
     /// The same for a purge. One of everything is always a removal.
     pub(crate) async fn purge_as(&self, purge: &Purge, kind: WriteKind) -> Result<(), BackendError> {
         if let Purge::Tags(tags) = purge
             && kind != WriteKind::Removed
-            && let Some(reply) = self.extras().write_tags(tags, kind)
+            && let Some(reply) = self.extras().write_tags(tags, kind.noted())
         {
             return reply.await;
         }
-        if kind == WriteKind::Unknown { Ok(()) } else { self.purge(purge.clone()).await }
+        self.purge(purge.clone()).await
     }
 
     /// Like [`Extras::hand_over`]. A backend without it only ends the lease, so the followers start over.

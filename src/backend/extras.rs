@@ -154,8 +154,8 @@ pub trait Extras: Send + Sync + 'static {
         false
     }
 
-    /// Notes the start of a database write. If this process disappears, other replicas purge `tag`.
-    fn note_write(&self, tag: Tag) {}
+    /// Notes the start of a database write. If this process disappears, or its runtime is blocked for `max_work`, other replicas purge `tag`.
+    fn note_write(&self, tag: Tag, max_work: Duration) {}
 
     /// Applies a write to at least one primary key and its variants with one command, and opens its window. Returns `None` if the backend
     /// can only invalidate, or needs a command for each key.
@@ -166,6 +166,11 @@ pub trait Extras: Send + Sync + 'static {
     /// Applies a write to the results with one of these tags. Returns `None` if the backend can at most purge.
     fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<Reply<'a, ()>> {
         None
+    }
+
+    /// Adds the `entries` for an open write to the purges, and removes its `obsolete` ones. Neither is replayed after a failover.
+    fn write_marks<'a>(&'a self, entries: &'a [Tag], obsolete: &'a [Tag]) -> Reply<'a, ()> {
+        Box::pin(ready(Ok(())))
     }
 
     /// Keeps purges up to this age, because the result of running work must be compared with them.

@@ -2,8 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::{
-    FreshTime, Purge, PurgeNumber, Tag, WriteKind,
+    FreshTime, Purge, PurgeNumber, Record, Tag, WriteKind,
     purges::{KnownPurges, report_overflow},
     write_log::WriteLog,
 };
@@ -11,10 +13,21 @@ use crate::{
     key::Key,
     protocol::{
         lease::RecordInfo,
-        validity::{self, Knowledge, OwnPurges, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
-        writes::expire,
+        purges::{ImpliedTags, PurgeList},
+        validity::{
+            self, Implying, Knowledge, OwnPurges, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber,
+        },
+        writes::{OpenTags, expire},
     },
 };
+
+/// The first two parts of a key are its kind, and the name of its group or layer. Replicas compare the hashes, so they must never change.
+impl Implying for Key {
+    fn implied_tags(&self) -> ImpliedTags {
+        let [key, family] = [self.primary().canonical(), self.first_parts(2)].map(|name| Tag::implied(xxh3_64(name)));
+        ImpliedTags { key, family }
+    }
+}
 
 /// The purges that the store has reported, and the writes of this process.
 #[derive(Debug, Default)]
@@ -26,7 +39,29 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Returns the present moment. Work that starts now sees the data of all writes up to it.
     pub(crate) fn stamp(&self) -> Stamp {
-        Stamp { own: self.log.last(), purge: self.purges.last() }
+        Stamp { own: self.log.last(), purge: self.purges.last(), running: None }
+    }
+
+    /// Returns the moment at which work starts, and the tags of the writes that are open then.
+    pub(crate) fn start_work(&self) -> (Stamp, OpenTags) {
+        // In this order, a write that opens in between counts as a later purge.
+        let mut stamp = self.stamp();
+        let open = |list: &PurgeList| (!list.open.is_empty()).then(|| list.open.tags(self.purges.now()));
+        let open = self.purges.read(open).unwrap_or_default();
+        if !open.is_empty() {
+            // Its own number tells the callers that were there before the work from those that come later.
+            stamp.own = self.log.next();
+        }
+        (stamp, open)
+    }
+
+    /// Shortens the lifetimes of a record that is stored without work, if a stamp concerns it.
+    pub(crate) fn limit_by_doubt(&self, key: &Key, record: &mut Record) {
+        let doubt = self.purges.read(|list| list.doubt(&record.tags, Some(key.implied_tags())));
+        if let Some(limited) = doubt.limit(self.purges.now(), Duration::ZERO, record.lifetimes) {
+            record.lifetimes = limited;
+            record.tags.set_provisional();
+        }
     }
 
     /// Returns whether a result may be used in this way.
@@ -37,13 +72,12 @@ impl Ledger {
     pub(crate) fn judge(&self, subject: Subject<'_, Key>, usage: Use<'_>) -> Validity {
         let since = match (&subject, usage) {
             (_, Use::Join(arrival, ..)) => Some(arrival.own),
-            (Subject::Result(_, Provenance::Read(sent)), _) => Some(*sent),
+            (Subject::Result(_, Provenance::Read(sent), _), _) => Some(*sent),
             _ => None,
         };
         // The log is read before the list, because a purge enters the list before it leaves the log.
         let is_quiet = self.log.is_quiet(since);
-        if is_quiet && validity::is_plainly_current(&subject, usage, || [self.purges.last(), self.purges.everything()])
-        {
+        if is_quiet && validity::is_plainly_current(&subject, usage, || [self.purges.last(), self.purges.untagged()]) {
             return Validity::Current;
         }
         self.look_up(&subject, usage, is_quiet)
@@ -54,7 +88,7 @@ impl Ledger {
             self.purges.read(|list| {
                 let known = Knowledge { list, own, is_key_pending, now: || self.purges.now() };
                 let validity = validity::judge(subject, usage, &known);
-                if let (Subject::Result(tags, _), false) = (subject, validity.is_kept()) {
+                if let (Subject::Result(tags, ..), false) = (subject, validity.is_kept()) {
                     report_overflow(list, tags);
                 }
                 validity
@@ -70,7 +104,7 @@ impl Ledger {
 
     /// Returns the fresh time that writes have left a result with this record.
     pub(crate) fn fresh_time(&self, result: Subject<'_, Key>, record: RecordInfo) -> FreshTime {
-        let is_provisional = matches!(result, Subject::Result(tags, _) if tags.is_provisional());
+        let is_provisional = matches!(result, Subject::Result(tags, ..) if tags.is_provisional());
         match self.judge(result, Use::Hit).expiry() {
             Some((expiry, now)) => FreshTime::provisional(expire(record, expiry, now).lifetimes.fresh),
             None => FreshTime { length: record.lifetimes.fresh, is_provisional },

@@ -249,8 +249,7 @@ impl Backend for Memory {
         let Store { entries, purges, .. } = &mut *store;
         let Some(entry) = entries.get_mut(key) else { return Ok(None) };
 
-        entry.include_tags_of(key);
-        entry.apply_purges(purges, now);
+        entry.apply_purges(key, purges, now);
         Ok(entry.slot.get(now).map(|info| entry.found(info)))
     }
 
@@ -279,8 +278,7 @@ impl Extras for Memory {
         let Store { entries, purges, origin, .. } = &mut *store;
         let entry = entries.get_mut(key)?;
         let now = Store::time_since(*origin);
-        entry.include_tags_of(key);
-        entry.apply_purges(purges, now);
+        entry.apply_purges(key, purges, now);
         let RecordInfo { fence, age, lifetimes } = entry.slot.get(now)?;
         let is_fresh = age < lifetimes.fresh && age <= fresh_until_refresh(&lifetimes, entry.cost);
         let payload = entry.payload.as_ref().filter(|_| is_fresh)?;
@@ -366,6 +364,11 @@ impl Extras for Memory {
     fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<extras::Reply<'a, ()>> {
         self.store().purge(&Purge::Tags(tags.iter().flat_map(|tag| tag.entries(kind)).collect()));
         Some(Box::pin(ready(Ok(()))))
+    }
+
+    fn write_marks<'a>(&'a self, entries: &'a [Tag], _: &'a [Tag]) -> extras::Reply<'a, ()> {
+        self.store().purge(&Purge::Tags(entries.to_vec()));
+        Box::pin(ready(Ok(())))
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {

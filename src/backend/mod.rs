@@ -49,8 +49,8 @@
 //!   invalidation rules, `Invalidation::everything` or `Invalidation::collections`, and a write invalidates only its
 //!   own URI.
 //! - A [soft purge](crate::docs::invalidation#soft-purge) of a key deletes the cached result instead of making it
-//!   stale. So does a [write of unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome), so that result
-//!   cannot replace an error.
+//!   stale. So does a [write of unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome), repeatedly for a minute.
+//! - No write is [open](crate::Invalidation#open-writes), so a read can miss a commit in outer middleware or during a stream.
 //! - `settle` has no effect. If a handler responds first (as with `202 Accepted`) and commits later, an outdated result
 //!   can stay cached for its whole TTL.
 //! - [Large and streamed responses](crate::middleware#large-and-streamed-responses) are shared only within a replica.
@@ -143,7 +143,7 @@ pub use self::{
 };
 pub(crate) use crate::protocol::{
     near::BOUND as MAX_NEAR_CACHE_LAG,
-    validity::{Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
+    validity::{Implying, Provenance, Stamp, Subject, Use, Validity, Windows, WriteNumber},
     writes::{Write, WriteKind},
 };
 pub use crate::{

@@ -239,7 +239,7 @@ impl NearCache {
 
         if copy.mark.known != self.known(copy.counter)
             || copy.until <= now
-            || !ledger.judge(Subject::Result(&copy.tags, Provenance::Store), Use::NearHit).is_current()
+            || !ledger.judge(Subject::Result(&copy.tags, Provenance::Store, Some(key)), Use::NearHit).is_current()
         {
             if self.outage.is_none() {
                 self.remove(key, &copy);

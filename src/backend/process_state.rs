@@ -3,12 +3,13 @@ use std::{
     collections::HashMap,
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
-    sync::{Arc, Mutex, OnceLock, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use tokio::{
     sync::watch,
+    task::JoinHandle,
     time::{sleep, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -34,12 +35,10 @@ const CALLER_GRACE: Duration = Duration::from_millis(250);
 pub struct ProcessState {
     /// The tasks whose end other replicas wait for, so that the process should not exit before them.
     pub(crate) unfinished: TaskTracker,
-    /// The writes that become unfinished tasks if their caller drops them.
+    /// The writes whose invalidation is still to be sent. They become unfinished tasks if their caller drops them.
     pub(crate) attached_writes: TaskTracker,
     /// The number of reasons to expect the end of the process: a shutdown that has begun, and each drain that runs.
     stops: Arc<watch::Sender<usize>>,
-    /// Adds to the unfinished tasks what would otherwise be sent only later.
-    pub(crate) before_drain: Arc<OnceLock<fn(&Self)>>,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) near_wait: Arc<NearWait>,
     /// The store's clock goes on while this machine is suspended.
@@ -72,7 +71,6 @@ impl Default for ProcessState {
             unfinished,
             attached_writes,
             stops: Arc::new(watch::Sender::new(0)),
-            before_drain: Arc::default(),
             ledger: Arc::default(),
             near_wait: Arc::default(),
             has_remote_clock: false,
@@ -93,7 +91,7 @@ impl ProcessState {
     /// Returns the state of a module, and creates it on first use.
     ///
     /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`. Only tables that are generic over the type of
-    /// a value, and the schedules for late commits, have entries of their own.
+    /// a value have entries of their own.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
         self.get_or_else(S::default)
     }
@@ -117,6 +115,11 @@ impl ProcessState {
         state
     }
 
+    /// Spawns an unfinished task that invalidates. Unlike a slow read, it keeps a drain from unregistering this process.
+    pub(crate) fn spawn_write<F: Future<Output: Send> + Send + 'static>(&self, write: F) -> JoinHandle<F::Output> {
+        self.unfinished.spawn(self.attached_writes.track_future(write))
+    }
+
     /// Waits until no near cache can miss the writes that the store may have applied so far.
     ///
     /// Each call that promises a visible change does this last, once for all its keys and tags, and outside its budget.
@@ -128,9 +131,7 @@ impl ProcessState {
     }
 
     /// Waits until no task is unfinished, for `limit` at most. Warns if it gives up, or is cancelled, while invalidations remain.
-    ///
-    /// Returns whether all tasks have ended.
-    pub(super) async fn drain(&self, limit: Duration) -> bool {
+    pub(super) async fn drain(&self, limit: Duration) {
         /// A program can go on after a drain, also after one that was cancelled.
         struct Draining<'a> {
             state: &'a ProcessState,
@@ -149,9 +150,6 @@ impl ProcessState {
 
         self.begin_shutdown();
         let mut draining = Draining { state: self, is_complete: false };
-        if let Some(prepare) = self.before_drain.get() {
-            prepare(self);
-        }
 
         let drain = async {
             // When its last client leaves, axum's `serve` returns before another thread drops that client's request. Without this
@@ -160,7 +158,6 @@ impl ProcessState {
             self.unfinished.wait().await;
         };
         draining.is_complete = timeout(limit, drain).await.is_ok();
-        draining.is_complete
     }
 
     pub(super) fn begin_shutdown(&self) {

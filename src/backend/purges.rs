@@ -24,9 +24,9 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct KnownPurges {
     list: RwLock<PurgeList>,
-    /// Copies of the list's last purge, and of its last purge of everything. Most results have no tags, and then need no lock.
+    /// Copies of the list's last purge, and of its last one that concerns results without tags, so that most hits need no lock.
     last: AtomicU64,
-    everything: AtomicU64,
+    untagged: AtomicU64,
     /// Tells the age of a purge from its number. `None` before the first purge by tag is known.
     clock: RwLock<Option<StoreClock>>,
     /// Wakes those who wait for a verdict to change.
@@ -40,8 +40,14 @@ impl KnownPurges {
     }
 
     /// Returns the last purge of everything.
+    #[cfg(feature = "redis")]
     pub(super) fn everything(&self) -> PurgeNumber {
-        PurgeNumber(self.everything.load(Ordering::Acquire))
+        self.read(PurgeList::everything)
+    }
+
+    /// Returns the last purge that concerns results without tags.
+    pub(super) fn untagged(&self) -> PurgeNumber {
+        PurgeNumber(self.untagged.load(Ordering::Acquire))
     }
 
     /// Returns something about the list.
@@ -75,7 +81,7 @@ impl KnownPurges {
         let mut list = write_lock(&self.list);
         let result = change(&mut list);
         // In this order, whoever sees the number of a purge also sees its effect.
-        self.everything.store(list.everything().0, Ordering::Release);
+        self.untagged.store(list.everything().max(list.last_implied).0, Ordering::Release);
         self.last.store(list.last().0, Ordering::Release);
         drop(list);
         self.changed.notify_waiters();

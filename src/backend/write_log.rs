@@ -156,14 +156,9 @@ impl WriteLog {
     }
 
     /// Returns how many invalidations would at least be lost if the process exited now.
-    pub(super) fn undelivered(&self) -> usize {
+    pub(crate) fn undelivered(&self) -> usize {
         // Not their sum, because a write whose writer waits no longer is pending while its command is still on its way.
         lock(&self.entries).invalidations().max(self.on_their_way.load(Ordering::Relaxed))
-    }
-
-    /// Returns whether this many further expiries can become pending without turning into removals.
-    pub(crate) fn has_room_for_expiries(&self, count: usize) -> bool {
-        lock(&self.entries).windows + count <= SPARE_PENDING
     }
 
     /// Returns whether no removal is pending, and no purge has been pending `since` a moment.
@@ -249,7 +244,8 @@ impl WriteLog {
             for tag in purge.tags() {
                 if purges.pending.get(tag).is_some_and(|number| *number <= sent) {
                     purges.pending.remove(tag);
-                    purges.delivered = Stamp { purge: listed.max(purges.delivered.purge), own: self.next() };
+                    purges.delivered =
+                        Stamp { purge: listed.max(purges.delivered.purge), own: self.next(), running: None };
                 }
             }
             overflow.take_if(|number| *purge == Purge::All && *number <= sent);

@@ -35,6 +35,6 @@ pub(crate) struct Written {
 impl Written {
     /// Returns them for work that `began` then.
     pub(crate) fn before(&self, began: Instant) -> KeyWrites {
-        KeyWrites { writes: self.writes, known_at: self.clock.reported, began: self.clock.at(began) }
+        KeyWrites { writes: self.writes, began: self.clock.at(began) }
     }
 }

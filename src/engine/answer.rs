@@ -98,8 +98,8 @@ pub(crate) struct StoredValue<T> {
 }
 
 impl<T> StoredValue<T> {
-    pub(crate) fn subject(&self) -> Subject<'_, Key> {
-        Subject::Result(&self.tags, self.provenance)
+    pub(crate) fn subject<'a>(&'a self, key: Option<&'a Key>) -> Subject<'a, Key> {
+        Subject::Result(&self.tags, self.provenance, key)
     }
 
     /// Returns whether it is fresh, and no write has shortened its lifetime.
@@ -161,7 +161,7 @@ impl Announcement {
     }
 
     pub(super) fn of_offer(head: Found) -> Self {
-        Self { tags: head.tags.clone(), value: Arc::new(head), provenance: Provenance::Store }
+        Self { tags: head.tags.clone(), provenance: Provenance::Flight(head.fence), value: Arc::new(head) }
     }
 
     /// Returns the head, if another replica has offered this.

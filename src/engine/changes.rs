@@ -1,8 +1,8 @@
-//! The keys or tags of a write through a group, and their invalidation in batches.
+//! The keys or tags of a write, and their invalidation in batches.
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
     operations::Engine,
@@ -15,12 +15,12 @@ use crate::{
 };
 
 /// The greatest number of keys or tags in one command, which then occupies Redis for about 10 ms.
-pub(super) const BATCH: usize = 512;
+const BATCH: usize = 512;
 
 /// What a write changes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Changed {
-    /// With the `settle` of their group.
+    /// With the `settle` of their group or layer.
     Keys(Arc<[Key]>, Duration),
     Tags(Arc<[Tag]>),
 }
@@ -34,14 +34,14 @@ impl Changed {
     }
 
     /// Returns the keys or tags at these positions.
-    pub(super) fn at(&self, positions: impl Iterator<Item = usize>) -> Self {
+    fn at(&self, positions: impl Iterator<Item = usize>) -> Self {
         match self {
             Self::Keys(keys, settle) => Self::Keys(positions.map(|at| keys[at].clone()).collect(), *settle),
             Self::Tags(tags) => Self::Tags(positions.map(|at| tags[at]).collect()),
         }
     }
 
-    pub(super) fn chunks(&self, size: usize) -> impl Iterator<Item = Self> {
+    fn chunks(&self, size: usize) -> impl Iterator<Item = Self> {
         (0..self.len()).step_by(size).map(move |start| self.at(start..self.len().min(start + size)))
     }
 
@@ -66,7 +66,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             changed.keys().iter().for_each(|key| self.end_outage_copies(key));
         }
         let (replied, mut replies) = mpsc::unbounded_channel();
-        self.unfinished.spawn(self.clone().send_batches(changed.clone(), kind, number, replied));
+        self.process_state().spawn_write(self.clone().send_batches(changed.clone(), kind, number, replied));
 
         let engine = self.clone();
         let changed = changed.clone();
@@ -99,6 +99,11 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
             }
             Some(true)
         }
+    }
+
+    /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.
+    pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
+        self.write_all(&Changed::Keys([key.clone()].into(), Duration::ZERO), WriteKind::Removed, true).await;
     }
 
     /// Reports for each batch whether the store has acknowledged it. After a failure, the rest is left to the retries.
@@ -139,7 +144,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                 let write = kind.map_or(Write::REMOVAL, |kind| Write { kind, settle: *settle });
                 for key in keys.iter() {
                     retry_key(&self.backend, key, write, number);
-                    if write.kind != WriteKind::Unknown {
+                    if !write.kind.is_unknown() {
                         self.invalidate_flights(key);
                     }
                 }
@@ -150,20 +155,21 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
     }
 
-    /// Sends a write that another one will follow, so it is never retried. Returns whether the store has acknowledged it.
-    ///
-    /// It ends after a batch that has failed, or when it is no longer `needed`.
-    pub(super) async fn try_write(&self, changed: &Changed, kind: WriteKind, is_needed: impl Fn() -> bool) -> bool {
-        for batch in changed.chunks(BATCH) {
-            let result = match batch {
-                _ if !is_needed() => return false,
-                Changed::Keys(keys, settle) => self.backend.write_all(&keys, Write { kind, settle }).await,
-                Changed::Tags(tags) => self.backend.purge_as(&Purge::Tags(tags.to_vec()), kind).await,
-            };
-            if result.is_err() {
-                return false;
+    /// Sends the invalidation of a write that starts, in the background, which covers a process that dies after its commit. It is never
+    /// retried, because another one follows. Dropping the result ends it after the current batch.
+    pub(super) fn expect_commit(&self, changed: &Changed, kind: WriteKind) -> oneshot::Receiver<()> {
+        let (needed, need) = oneshot::channel();
+        let (backend, changed) = (self.backend.clone(), changed.clone());
+        self.unfinished.spawn(async move {
+            for batch in changed.chunks(BATCH).take_while(|_| !needed.is_closed()) {
+                match batch {
+                    Changed::Keys(keys, settle) => backend.write_all(&keys, Write { kind, settle }).await,
+                    Changed::Tags(tags) => backend.purge_as(&Purge::Tags(tags.to_vec()), kind).await,
+                }
+                .ok()?;
             }
-        }
-        true
+            Some(())
+        });
+        need
     }
 }

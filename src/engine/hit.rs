@@ -179,7 +179,8 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
         let Some(reply) = reply else { return Read::Skipped };
 
         // The backend has applied any expiry to the record.
-        let is_valid = |tags: &_| self.ledger.judge(Subject::Result(tags, provenance), Use::Hit).is_usable();
+        let is_valid =
+            |tags: &_| self.ledger.judge(Subject::Result(tags, provenance, Some(&key)), Use::Hit).is_usable();
         match reply {
             Ok(Some(found)) if found.is_fresh() && is_valid(&found.tags) => {
                 let expires_soon = found.expires_soon();

@@ -11,14 +11,14 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::{
-    answer::{Announce, Announcement, Delivery, Served, Work, WorkResult},
+    answer::{Announce, Announcement, Arrival, Delivery, Served, Work, WorkResult},
     in_caller::{HeadSignal, Poller},
     nesting::{Wait, Waits},
     own_refresh::OwnRefresh,
     waiter::{Callers, Message, Waiter},
 };
 use crate::{
-    backend::{Fence, KeptLease, PurgeNumber},
+    backend::{Fence, KeptLease, Stamp},
     key::Key,
     monitor::{CallerSpan, Monitor},
     protocol::{
@@ -262,20 +262,16 @@ impl<T> FlightState<T> {
         self.waiters.values().any(is_unsure).then_some(self.last_caller)
     }
 
-    /// Notes that no purge after `last_purge` was acknowledged before the callers up to `last_caller` arrived.
+    /// Notes that no purge after the `latest` was acknowledged, and no later flight had begun, when the callers up to `last_caller` arrived.
     ///
-    /// A caller that rejoins is older than the flight, so the purges after `before_flight` do not concern it.
-    pub(crate) fn learn_purges(
-        &mut self,
-        last_caller: CallerId,
-        last_purge: PurgeNumber,
-        before_flight: Option<PurgeNumber>,
-    ) {
+    /// A caller that rejoins is older than the flight, so what has happened after its `first` reply does not concern it.
+    pub(crate) fn learn_purges(&mut self, last_caller: CallerId, latest: Stamp, first: Option<Stamp>) {
         for waiter in self.waiters.values_up_to(last_caller) {
-            let earlier = if waiter.joining.rejoins { before_flight } else { None };
-            let arrival = &mut waiter.joining.arrival;
-            if !mem::replace(&mut arrival.is_complete, true) {
-                arrival.stamp.purge = earlier.map_or(last_purge, |purge| purge.max(arrival.stamp.purge));
+            let earlier = if waiter.joining.rejoins { first } else { None };
+            let Arrival { stamp, is_complete } = &mut waiter.joining.arrival;
+            if !mem::replace(is_complete, true) {
+                stamp.purge = earlier.map_or(latest.purge, |first| first.purge.max(stamp.purge));
+                stamp.running = stamp.running.or(earlier.and_then(|first| first.running)).or(latest.running);
             }
         }
     }

@@ -11,6 +11,7 @@ mod budget;
 #[expect(clippy::disallowed_methods, reason = "notes when a caller began to wait")]
 mod call;
 mod changes;
+mod commit;
 #[expect(clippy::disallowed_methods, reason = "supplies the clock of the protocol")]
 mod driver;
 #[expect(clippy::disallowed_methods, reason = "measures how long work takes")]
@@ -19,8 +20,6 @@ mod execution;
 mod hit;
 mod in_caller;
 mod jitter;
-#[expect(clippy::disallowed_methods, reason = "schedules further invalidations")]
-mod late_commits;
 mod limit;
 #[expect(clippy::disallowed_methods, reason = "supplies the clock of a share")]
 mod limiter;
@@ -29,6 +28,8 @@ mod local_flight;
 mod mode;
 mod nesting;
 mod notes;
+#[expect(clippy::disallowed_methods, reason = "an id is random")]
+mod open_marks;
 #[expect(clippy::disallowed_methods, reason = "measures how long a caller has waited")]
 mod operations;
 mod options;
@@ -60,6 +61,7 @@ mod table;
 pub(crate) mod tests;
 #[expect(clippy::disallowed_methods, reason = "expires its entries")]
 mod uncacheable_keys;
+mod unknown_outcomes;
 mod used_tags;
 #[expect(clippy::disallowed_methods, reason = "measures the age of a query")]
 mod usual_times;
@@ -76,14 +78,15 @@ pub(crate) use self::{
     budget::{Budget, Reservation},
     call::{Call, CallKind},
     changes::Changed,
+    commit::Commit,
     in_caller::{LOOK, STALLED},
     jitter::Jitter,
-    late_commits::Doubted,
     limiter::Limiter,
     local_flight::WaiterHandle,
     mode::ModeSwitch,
     nesting::{LedKeys, filling_cache, limit_own_ttl},
     notes::Notes,
+    open_marks::OpenMarks,
     operations::{Engine, Joined},
     options::{MIN_LEASE_TTL, Options},
     own_refresh::{OwnRefresh, TriggeredRefresh},
@@ -92,7 +95,6 @@ pub(crate) use self::{
         without_permit,
     },
     recent::Recent,
-    retries::PurgeStatus,
     rollout::Rollout,
     shadow::{
         Fingerprint, Forecast, Hashes, Observed, Reporter, Sample, Shadow, Sharing, may_be_unordered, shadow_key,

@@ -33,7 +33,7 @@ use super::{
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
-    retries::{PurgeStatus, flush_key, flush_purges, purge, purge_within_budget, retry_key, write_keys},
+    retries::{flush_key, flush_purges, is_retried, purge, retry_purge, write_keys},
     shutdown::work_is_gone,
     state::{EngineState, OwnLimit},
     store_client::{StoreClient, decode},
@@ -42,8 +42,8 @@ use super::{
 };
 use crate::{
     backend::{
-        AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Provenance, Purge, Record, Subject, Tag,
-        Tags, Use, Write, WriteKind, transport::Transport,
+        AnyBackend, BackendError, ErrorKind, Fence, Found, FreshTime, Ledger, Provenance, Purge, PurgeNumber, Record,
+        Subject, Tag, Tags, Use, Write, WriteKind, patient_timeout, transport::Transport,
     },
     codec::Codec,
     key::Key,
@@ -452,8 +452,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Has other replicas purge `tag`, or else everything, if this process disappears. The write must be [attached](Self::attach_write).
-    pub(crate) fn note_write(&self, tag: Option<Tag>) {
-        self.backend.extras().note_write(tag.unwrap_or(Tag::EVERYTHING));
+    pub(crate) fn note_write(&self, tag: Option<Tag>, max_work: Duration) {
+        self.backend.extras().note_write(tag.unwrap_or(Tag::EVERYTHING), max_work);
     }
 
     /// Returns the output of a request about `key`, or `None` if the store takes longer than a caller waits for it.
@@ -517,8 +517,13 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Stores a record, and invalidates the running flights of the key and its variants.
-    pub(crate) async fn put(&self, key: &Key, record: Record) -> Result<(), BackendError> {
+    pub(crate) async fn put(&self, key: &Key, mut record: Record) -> Result<(), BackendError> {
         self.end_outage_copies(key);
+        if self.ledger.stamp().purge == PurgeNumber::default() {
+            // A process that has only just started knows no stamp yet.
+            self.within_budget(key, self.backend.extras().sync_purges()).await;
+        }
+        self.ledger.limit_by_doubt(key, &mut record);
         let result =
             write_keys(&self.backend, slice::from_ref(key), Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
@@ -613,7 +618,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (sender, received) = oneshot::channel();
         let engine = self.clone();
         let keys = [key.clone()];
-        self.unfinished.spawn(async move { drop(sender.send(engine.send_write(&keys, write).await)) });
+        self.process_state().spawn_write(async move { drop(sender.send(engine.send_write(&keys, write).await)) });
 
         let engine = self.clone();
         let key = key.clone();
@@ -629,7 +634,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     pub(super) async fn send_write(&self, keys: &[Key], write: Write) -> Result<(), BackendError> {
         let result = write_keys(&self.backend, keys, write, self.backend.write_all(keys, write)).await;
         // Any client can cause a write of unknown outcome. The store decides whether it ends a flight.
-        if write.kind != WriteKind::Unknown {
+        if !write.kind.is_unknown() {
             keys.iter().for_each(|key| self.invalidate_flights(key));
         }
         result
@@ -650,28 +655,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         Ok(())
     }
 
-    /// Like [`purge`], without an error, and returns within the budget of the store.
-    pub(crate) async fn purge_within_budget(&self, purge: Purge, kind: WriteKind) -> PurgeStatus {
-        purge_within_budget(&self.backend, purge, kind).await
-    }
-
-    /// Like [`write`](Self::write), without an error. Returns whether the store has acknowledged it within its budget.
-    ///
-    /// After a removal, the flights of this process are invalidated in any case.
-    pub(crate) async fn write_within_budget(&self, key: &Key, write: Write) -> bool {
+    /// Like [`purge`], and returns within the budget of the store. It returns `false` only if the backend can never purge.
+    pub(crate) async fn purge_within_budget(&self, values: Purge, kind: WriteKind) -> bool {
         let number = self.ledger.log.next();
-        let result = self.within_budget(key, self.write(key, write)).await;
-        if result.is_none() && write.kind.removes() {
-            // The write is acknowledged now, so this process must not read the old value while the command is on its way.
-            retry_key(&self.backend, key, Write::REMOVAL, number);
-            self.invalidate_flights(key);
+        let result = patient_timeout(self.budget(), purge(&self.backend, values.clone(), kind)).await;
+        if result.is_none() && kind.removes() {
+            // The write returns now, so this process must not use the old values while the command is on its way.
+            retry_purge(&self.backend, &values, WriteKind::Removed, number);
         }
-        matches!(result, Some(Ok(())))
-    }
-
-    /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.
-    pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
-        self.write_within_budget(key, Write::REMOVAL).await;
+        !matches!(result, Some(Err(error)) if !is_retried(&self.backend, &error))
     }
 
     /// Reads a record, after the writes that concern it and have failed before. Otherwise this process would return the old value.
@@ -680,7 +672,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         while is_flushed {
             let provenance = Provenance::Read(self.ledger.log.last());
             let Some(found) = self.backend.get(key).await? else { return Ok(None) };
-            let validity = self.ledger.judge(Subject::Result(&found.tags, provenance), Use::Hit);
+            let validity = self.ledger.judge(Subject::Result(&found.tags, provenance, Some(key)), Use::Hit);
             if !validity.needs_store() {
                 return Ok(validity.is_usable().then_some(found));
             }

@@ -70,7 +70,7 @@ impl<T: Clone + Send + Sync + 'static> Copies<T> {
     pub(super) fn recall(&self, key: &Key) -> Option<Recalled<T>> {
         let (mut found, mark) = self.cache().recall(key)?;
         let provenance = mark.provenance;
-        let validity = self.backend.ledger().judge(Subject::Result(&found.tags, provenance), Use::Outage);
+        let validity = self.backend.ledger().judge(Subject::Result(&found.tags, provenance, Some(key)), Use::Outage);
         if !validity.is_usable() {
             return None;
         }
@@ -216,7 +216,7 @@ impl<T: Clone + Send + Sync + 'static> Refresh<T> {
         let pauses = &copies.table.refresh_pauses;
         let started = Instant::now();
         let ledger = copies.backend.ledger();
-        let window = Window::new(ledger.stamp(), settle, None);
+        let window = Window::new(ledger, key, settle, None);
         let mark = copies.mark(key, &window);
         // A write may have ended the copy while this waited for a permit, and the work must not return it then. Purges after
         // the stamp are noticed through the tags of the result.

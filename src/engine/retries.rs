@@ -6,7 +6,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 use crate::{
     backend::{
         AnyBackend, BackendError, Backoff, ErrorKind, Purge, Subject, Use, Write, WriteKind, WriteNumber,
-        patient_timeout, write_log::Pending,
+        write_log::Pending,
     },
     key::Key,
     monitor::count_purge,
@@ -31,9 +31,9 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
     let (sender, received) = oneshot::channel();
     let number = backend.ledger().log.next();
     let on_their_way = backend.ledger().log.on_their_way(purge.tags().len());
-    let unfinished = &backend.process_state().unfinished;
+    let state = backend.process_state();
     let backend = backend.clone();
-    unfinished.spawn(async move {
+    state.spawn_write(async move {
         let _on_their_way = on_their_way;
         let result = backend.purge_as(&purge, kind).await;
         if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
@@ -44,30 +44,6 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
         let _ = sender.send(result);
     });
     received.await.unwrap_or_else(|_| Err(BackendError::panicked()))
-}
-
-/// What has become of a purge within the budget of the store.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PurgeStatus {
-    Acknowledged,
-    /// It is on its way, or will be retried.
-    Pending,
-    Unsupported,
-}
-
-/// Like [`purge`], and returns within the budget of the store.
-pub(super) async fn purge_within_budget(backend: &AnyBackend, values: Purge, kind: WriteKind) -> PurgeStatus {
-    let number = backend.ledger().log.next();
-    let result = patient_timeout(backend.budget(), purge(backend, values.clone(), kind)).await;
-    if result.is_none() && kind.removes() {
-        // The write returns now, so this process must not use the old values while the command is on its way.
-        retry_purge(backend, &values, WriteKind::Removed, number);
-    }
-    match result {
-        Some(Ok(())) => PurgeStatus::Acknowledged,
-        Some(Err(error)) if !is_retried(backend, &error) => PurgeStatus::Unsupported,
-        Some(Err(_)) | None => PurgeStatus::Pending,
-    }
 }
 
 /// Sends a command that applies `write` to `keys`, or replaces their values.

@@ -5,9 +5,12 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
+use tokio_util::task::AbortOnDropHandle;
+
 use super::{
     limit::ExecutionLimit,
     limiter::{Limiter, Member},
+    recent::Recent,
 };
 use crate::{backend::AnyBackend, bounded::Throttle, monitor::log_due, sync::lock};
 
@@ -16,6 +19,10 @@ use crate::{backend::AnyBackend, bounded::Throttle, monitor::log_due, sync::lock
 pub(super) struct EngineState {
     limits: Mutex<HashMap<Arc<str>, NamedLimit>>,
     warnings: Throttle,
+    /// Only for a custom backend: the tasks that repeat the removals of failed writes.
+    pub(super) repeats: Recent<u64, AbortOnDropHandle<()>>,
+    /// The ids of open writes that can be used again.
+    pub(super) closed_ids: Mutex<Vec<u32>>,
 }
 
 struct NamedLimit {

@@ -151,7 +151,7 @@ fn decode_for<T: 'static>(has_job_caller: bool, codec: &dyn Codec<T>, found: &Fo
         expires_soon: found.expires_soon(),
         cost: found.cost,
         tags: found.tags.clone(),
-        provenance: Provenance::Store,
+        provenance: Provenance::Flight(found.fence),
         trace: found.trace,
     })
 }
@@ -508,7 +508,7 @@ impl<T: 'static> BeginRequest<T> {
 
     /// Returns whether a purge of this process must reach the store before the record with these tags can be judged.
     fn awaits_purge(&self, tags: &Tags, sent: WriteNumber) -> bool {
-        self.backend.ledger().judge(Subject::Result(tags, Provenance::Read(sent)), Use::Hit).needs_store()
+        self.backend.ledger().judge(Subject::Result(tags, Provenance::Read(sent), None), Use::Hit).needs_store()
     }
 
     /// Answers with a plain read if the record should be fresh, or if a stale one must not be refreshed now.

@@ -3,12 +3,12 @@
 use tokio::time::Instant;
 
 use super::{answer::StoredValue, operations::Engine, window::Window};
-use crate::backend::{FreshTime, Lifetimes, Subject, Tag, Tags, Use, Validity};
+use crate::backend::{FreshTime, Lifetimes, Tag, Tags, Use, Validity};
 
 impl<T> Engine<T> {
     /// Returns the verdict on using a stored value.
     pub(crate) fn judge(&self, stored: &StoredValue<T>, usage: Use<'_>) -> Validity {
-        self.ledger.judge(stored.subject(), usage)
+        self.ledger.judge(stored.subject(None), usage)
     }
 
     /// Returns the verdict on storing the result of an execution that `began` then.
@@ -24,7 +24,7 @@ impl<T> Engine<T> {
 
     /// Returns the verdict on giving the result of an execution to a caller that arrives now.
     pub(crate) fn judge_joining(&self, window: &Window, tags: &Tags) -> Validity {
-        self.ledger.judge(Subject::Result(tags, window.provenance()), Use::Join(self.ledger.stamp(), None))
+        self.ledger.judge(window.subject(tags), Use::Join(self.ledger.stamp(), None))
     }
 
     /// Returns the fresh time that the result of an execution would have if it were stored now.

@@ -10,10 +10,11 @@ use tokio::time::Instant;
 use super::recent_write::RecentWrite;
 use crate::{
     backend::{
-        Fence, FreshTime, Ledger, Lifetimes, Provenance, Stamp, Subject, Tag, Tags, Use, Validity, Windows, Written,
+        Fence, FreshTime, Implying, Ledger, Lifetimes, Provenance, Stamp, Subject, Tag, Tags, Use, Validity, Windows,
+        Written,
     },
     key::Key,
-    protocol::lease::RecordInfo,
+    protocol::{lease::RecordInfo, writes::OpenTags},
     sync::lock,
 };
 
@@ -21,6 +22,9 @@ use crate::{
 #[derive(Clone, Default)]
 pub(crate) struct Window {
     pub(super) stamp: Stamp,
+    pub(super) key: Option<Key>,
+    /// The tags of the writes that were open at its start.
+    open: OpenTags,
     pub(super) settle: Duration,
     /// The writes to its key, which came with its lease.
     pub(super) of_key: Option<Box<Written>>,
@@ -48,8 +52,14 @@ impl Inputs {
 }
 
 impl Window {
-    pub(super) fn new(stamp: Stamp, settle: Duration, of_key: Option<Box<Written>>) -> Self {
-        Self { stamp, settle, of_key, inputs: Arc::default() }
+    /// Returns the window of an execution that starts now.
+    pub(super) fn new(ledger: &Ledger, key: &Key, settle: Duration, of_key: Option<Box<Written>>) -> Self {
+        let (stamp, open) = ledger.start_work();
+        Self { stamp, key: Some(key.clone()), open, settle, of_key, inputs: Arc::default() }
+    }
+
+    pub(super) fn subject<'a>(&'a self, tags: &'a Tags) -> Subject<'a, Key> {
+        Subject::Result(tags, self.provenance(), self.key.as_ref())
     }
 
     pub(super) fn provenance(&self) -> Provenance {
@@ -58,7 +68,18 @@ impl Window {
 
     /// Returns the tags of a result of this execution.
     pub(crate) fn tags(&self, tags: Vec<Tag>) -> Tags {
-        Tags { tags, last_purge: self.stamp.purge }
+        let mut tags = Tags { tags, last_purge: self.stamp.purge };
+        if !self.open.is_empty()
+            && !tags.is_job()
+            && let Some(key) = &self.key
+        {
+            let implied = key.implied_tags();
+            let own = tags.tags.iter().chain([&implied.key, &implied.family]).map(|tag| &tag.0);
+            if own.chain(key.tags()).any(|tag| self.open.contains(*tag)) {
+                tags.include(&[Tag::OVERLAPS.0]);
+            }
+        }
+        tags
     }
 
     /// Returns the last write whose window is open for work that begins at this time.
@@ -73,8 +94,7 @@ impl Window {
 
     /// Returns the verdict on storing the result.
     pub(super) fn judge(&self, ledger: &Ledger, tags: &Tags, lifetimes: &Lifetimes, began: Instant) -> Validity {
-        let validity =
-            ledger.judge(Subject::Result(tags, self.provenance()), Use::Store(lifetimes, &self.windows(began)));
+        let validity = ledger.judge(self.subject(tags), Use::Store(lifetimes, &self.windows(began)));
         // A job must not run again.
         let ttl = if tags.is_job() { None } else { self.inputs.ttl() };
         ttl.map_or(validity, |ttl| validity.fresh_for_at_most(ttl, *lifetimes))
@@ -94,7 +114,7 @@ impl Window {
             tags.set_provisional();
         }
         let record = RecordInfo { fence: Fence::NONE, age: Duration::ZERO, lifetimes };
-        ledger.fresh_time(Subject::Result(&tags, self.provenance()), record)
+        ledger.fresh_time(self.subject(&tags), record)
     }
 
     fn windows(&self, began: Instant) -> Windows {

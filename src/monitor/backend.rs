@@ -260,7 +260,11 @@ impl NearMonitor {
 
 /// Reports the purge for writers that have fallen silent.
 pub(crate) fn lost_writers(processes: usize, silence: Duration, is_everything: bool) {
-    let purge = if is_everything { "purged the whole cache" } else { "expired the responses of their layers" };
+    let purge = if is_everything {
+        "purged the whole cache"
+    } else {
+        "invalidated the layers and groups that they wrote through"
+    };
     log!(
         WARN,
         "processes that had written have not reached redis for {silence:?} ({processes} in all), so their invalidations may be lost, \

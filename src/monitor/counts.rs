@@ -151,11 +151,11 @@ pub(crate) fn cannot_settle() {
     );
 }
 
-/// Warns that `Group::write_tags` has had no effect. It cannot return an error of the backend.
+/// Warns that `write_tags` has had no effect. It cannot return an error of the backend.
 pub(crate) fn cannot_purge_tags() {
     log_due!(
         WARN EACH_INCIDENT, MESSAGES, "cannot_purge_tags";
-        "the backend cannot purge, so the values that `Group::write_tags` names stay old until they expire: implement \
+        "the backend cannot purge, so the results that `write_tags` or a failed write names stay old until they expire: implement \
          `Backend::purge`, or use `Redis` or `Memory`"
     );
 }

@@ -12,6 +12,9 @@
 //! The number of a purge is also its time, from which the [window](super::writes) of its tag counts. A write that is more than a removal is
 //! two entries in a row: its tag, and a *marker* for its kind.
 //! The store has each entry once, so it moves the numbers of a tag's earlier expiries to a few entries for [spans](History).
+//! The marks of [open writes](OpenWrites) are such pairs too.
+//!
+//! Each key also has two [implied tags](ImpliedTags), which no record stores.
 
 use std::{cell::LazyCell, collections::BTreeSet};
 
@@ -20,13 +23,20 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     time,
-    writes::{Expiry, History, WriteKind, Writes},
+    writes::{Doubt, Expiry, History, OPEN_LEASE, OpenWrites, WriteKind, Writes, mark},
 };
 
 type Instant = time::Instant<time::Store>;
 
 /// The number of spans that the store keeps for the earlier writes of one marker. `entries.lua` has the same value.
 const SPANS: u8 = 4;
+
+/// The first 16 bits of each implied tag. They are arbitrary, and stored. Another tag that has them only costs hits a lookup.
+const IMPLIED: u64 = 0xa54f;
+
+/// The numbers of the markers that follow the mark and the id of an open write. Those of [`WriteKind`] precede them.
+const OPENED: u64 = 6;
+const CLOSED: u64 = 7;
 
 /// A tag of a result: the first 64 bits of the SHA-256 of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,9 +52,37 @@ impl Tag {
     /// Marks a result whose lifetimes a write has shortened. Redis stores it as an optional field of the record.
     pub(crate) const PROVISIONAL: Self = Self(0x6a09_e667_f3bc_c908);
 
+    /// Marks a result whose work began while a write to it was open. Its number is arbitrary, and stored.
+    pub(crate) const OVERLAPS: Self = Self(0x510e_527f_ade6_82d1);
+
     /// Returns whether this describes a result, and cannot be purged.
     pub(crate) fn is_mark(self) -> bool {
-        self == Self::JOB || self == Self::PROVISIONAL
+        [Self::JOB, Self::PROVISIONAL, Self::OVERLAPS].contains(&self)
+    }
+
+    /// Returns the implied tag with this hash.
+    pub(crate) fn implied(hash: u64) -> Self {
+        Self(IMPLIED << 48 | hash >> 16)
+    }
+
+    pub(crate) fn is_implied(self) -> bool {
+        self.0 >> 48 == IMPLIED
+    }
+
+    /// Returns the tag whose writes are the [stamps](Doubt) of this one. No result has it. The number is arbitrary, and stored.
+    pub(crate) fn stamp(self) -> Self {
+        Self(self.0 ^ 0x5be0_cd19_137e_2179)
+    }
+
+    /// Returns the entries that open the write with this id for this tag.
+    pub(crate) fn opening(self, id: u32) -> [Self; 2] {
+        let mark = Self(mark(self.0, id));
+        [mark, mark.nth_marker(OPENED)]
+    }
+
+    /// Returns the entries that close the write with this id.
+    pub(crate) fn closing(id: u32) -> [Self; 2] {
+        [Self(id.into()), Self(id.into()).nth_marker(CLOSED)]
     }
 
     /// Returns the tag with this name.
@@ -58,7 +96,11 @@ impl Tag {
     ///
     /// The marker for a removal follows nothing. It keeps the number of the last removal when an expiry takes the place of the tag.
     pub(crate) fn marker(self, kind: WriteKind) -> Self {
-        Self(self.0.wrapping_add(0x1f83_d9ab_fb41_bd6b * kind as u64))
+        self.nth_marker(kind.noted() as u64)
+    }
+
+    fn nth_marker(self, number: u64) -> Self {
+        Self(self.0.wrapping_add(0x1f83_d9ab_fb41_bd6b * number))
     }
 
     /// Returns the entries for the first and the last write of one of this marker's spans, whose slots count from 1.
@@ -74,6 +116,20 @@ impl Tag {
     pub(crate) fn entries(self, kind: WriteKind) -> impl Iterator<Item = Self> {
         [self].into_iter().chain((kind != WriteKind::Removed).then(|| self.marker(kind)))
     }
+}
+
+/// The tags that a result has because of its key. They concern no job, and the watermark ignores them.
+#[derive(Clone, Copy, Debug)]
+pub struct ImpliedTags {
+    /// The tag of its primary key. Only an unknown outcome writes to it, so it is its own stamp.
+    pub key: Tag,
+    /// The tag of its group or layer.
+    pub family: Tag,
+}
+
+/// Returns the tags of a result together with the implied ones.
+fn with_implied(tags: &Tags, implied: Option<ImpliedTags>) -> impl Iterator<Item = Tag> {
+    tags.tags.iter().copied().chain(implied.into_iter().flat_map(|implied| [implied.key, implied.family]))
 }
 
 /// The number of a purge. A later purge has a greater one.
@@ -110,6 +166,11 @@ impl Tags {
     /// Returns whether a write has shortened the lifetimes of the result.
     pub(crate) fn is_provisional(&self) -> bool {
         self.tags.contains(&Tag::PROVISIONAL)
+    }
+
+    /// Returns whether its work began while a write to it was open.
+    pub(crate) fn overlaps(&self) -> bool {
+        self.tags.contains(&Tag::OVERLAPS)
     }
 
     pub(crate) fn set_provisional(&mut self) {
@@ -228,6 +289,9 @@ pub struct PurgeList {
     pub(crate) tags: HashMap<Tag, PurgeNumber>,
     /// The other writes.
     marked: HashMap<Tag, History>,
+    pub(crate) open: OpenWrites,
+    /// The last entry that may concern an implied tag.
+    pub(crate) last_implied: PurgeNumber,
 }
 
 impl PurgeList {
@@ -251,11 +315,12 @@ impl PurgeList {
     }
 
     /// Returns whether a result with these tags was purged after its work started, or may have been in a part that this copy lacks.
-    pub(super) fn is_purged(&self, tags: &Tags) -> bool {
-        let is_later = |tag: &Tag| self.last_removal(*tag) > tags.last_purge;
+    pub(super) fn is_purged(&self, tags: &Tags, implied: Option<ImpliedTags>) -> bool {
+        let is_marked = |tag: Tag| !tags.is_job() && self.open.last_mark(tag.0) > Some(tags.last_purge.time());
+        let is_later = |tag| self.last_removal(tag) > tags.last_purge || is_marked(tag);
         (tags.last_purge < self.everything && !tags.is_job())
             || (tags.last_purge < self.watermark.max(self.skipped) && tags.is_tagged())
-            || tags.tags.iter().any(is_later)
+            || with_implied(tags, implied).any(is_later)
     }
 
     pub(crate) fn last_removal(&self, tag: Tag) -> PurgeNumber {
@@ -264,8 +329,28 @@ impl PurgeList {
     }
 
     /// Returns how a result with these tags expires, if one of them was expired after its work started.
-    pub(super) fn expiry(&self, tags: &Tags, now: Instant) -> Option<Expiry> {
-        tags.tags.iter().filter_map(|tag| self.marked.get(tag)?.expiry(tags.last_purge.time(), now)).reduce(Expiry::and)
+    pub(super) fn expiry(&self, tags: &Tags, implied: Option<ImpliedTags>, now: Instant) -> Option<Expiry> {
+        let expiry = |tag| self.marked.get(&tag)?.expiry(tags.last_purge.time(), now);
+        with_implied(tags, implied).filter_map(expiry).reduce(Expiry::and)
+    }
+
+    /// Returns the latest stamps for a result with these tags.
+    pub(crate) fn doubt(&self, tags: &Tags, implied: Option<ImpliedTags>) -> Doubt {
+        let mut doubt = Doubt::NONE;
+        // The skipped part may have a stamp for any tag.
+        doubt.note(self.skipped.time(), true);
+        for last in with_implied(tags, implied).filter_map(|tag| self.open.last_mark(tag.0)) {
+            doubt.note(last.after(OPEN_LEASE), false);
+        }
+        for stamp in with_implied(tags, implied).map(Tag::stamp).chain(implied.map(|implied| implied.key)) {
+            // A stamp that the store has lost is replayed as a removal.
+            doubt.note(self.last_removal(stamp).time(), false);
+            for kind in WriteKind::EXPIRING {
+                let last = self.marked.get(&stamp).and_then(|history| history.writes().last(kind));
+                doubt.note(last.unwrap_or(Instant::ZERO), kind == WriteKind::Expired);
+            }
+        }
+        doubt
     }
 
     /// Returns the last writes to any of these tags. A purge of everything is none: its window would cause several cold starts.
@@ -313,17 +398,24 @@ impl PurgeList {
         let mut entries = update.tags.iter().copied().peekable();
         while let Some((tag, number)) = entries.next() {
             // A page that ends between a tag and its marker makes the write a removal, which is safe.
+            let mut is_before = |marker| entries.next_if_eq(&(marker, PurgeNumber(number.0.wrapping_add(1)))).is_some();
+            if is_before(tag.nth_marker(CLOSED)) {
+                self.open.close(tag.0 as u32, number.time());
+                continue;
+            }
+            let opens = is_before(tag.nth_marker(OPENED));
+            if opens || tag.is_implied() {
+                self.last_implied = self.last_implied.max(number);
+            }
+            if opens {
+                self.open.open(tag.0, number.time());
+                continue;
+            }
+
             let kinds = [WriteKind::Accepted, WriteKind::Expired, WriteKind::Unknown];
-            let marks = |kind: &WriteKind| {
-                entries.next_if_eq(&(tag.marker(*kind), PurgeNumber(number.0.wrapping_add(1)))).is_some()
-            };
-            let kind = kinds.into_iter().find(marks);
+            let kind = kinds.into_iter().find(|kind| is_before(tag.marker(*kind)));
             if let Some(kind) = kind {
                 let history = self.marked.entry(tag).or_default();
-                // A series must not continue writes that the store has lost, because newer copies do not know them.
-                if history.writes().newest() <= self.watermark.time() && number > self.watermark {
-                    *history = History::default();
-                }
                 all.add_earlier(tag, number, history);
                 history.note(kind, number.time(), number.time());
             }
@@ -358,11 +450,17 @@ impl PurgeList {
     pub fn skip_to(&mut self, last: PurgeNumber) {
         self.last = self.last.max(last);
         self.skipped = self.skipped.max(last);
+        self.last_implied = self.last_implied.max(last);
     }
 
     /// Returns the purge up to which this copy may lack some.
     pub fn skipped(&self) -> PurgeNumber {
         self.skipped
+    }
+
+    /// Returns whether purges that this copy has skipped may be later than this one.
+    pub fn lacks_since(&self, last_purge: PurgeNumber) -> bool {
+        last_purge.max(self.watermark) < self.skipped
     }
 
     /// Returns whether this copy needs skipped purges to judge a result.
@@ -382,7 +480,7 @@ impl PurgeList {
 #[cfg(feature = "models")]
 impl PurgeList {
     pub(crate) fn seems_purged(&self, tags: &Tags) -> bool {
-        self.is_purged(tags)
+        self.is_purged(tags, None)
     }
 
     pub(crate) fn newest_write(&self, tags: &Tags) -> Instant {

@@ -7,8 +7,8 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::{
-    lease::{Lifetimes, RecordInfo},
-    purges::{PurgeList, PurgeNumber, Tag, Tags},
+    lease::{Fence, Lifetimes, RecordInfo},
+    purges::{ImpliedTags, PurgeList, PurgeNumber, Tag, Tags},
     time,
     writes::{Expiry, Writes, expire},
 };
@@ -26,6 +26,8 @@ pub struct Stamp {
     pub purge: PurgeNumber,
     /// The end of the process's own log.
     pub own: WriteNumber,
+    /// For a caller: the flight that the store has named since it arrived. Those with a greater fence have begun later.
+    pub running: Option<Fence>,
 }
 
 /// Where a result comes from.
@@ -35,8 +37,16 @@ pub enum Provenance {
     Work(WriteNumber),
     /// The reply to a read that was sent at this position.
     Read(WriteNumber),
-    /// The store or another replica, some time ago.
+    /// The flight with this fence on another replica, or its record.
+    Flight(Fence),
+    /// The store, some time ago.
     Store,
+}
+
+/// A key, as verdicts need it.
+pub trait Implying {
+    /// Returns the tags that all its results have.
+    fn implied_tags(&self) -> ImpliedTags;
 }
 
 /// What a verdict is about.
@@ -44,8 +54,8 @@ pub enum Provenance {
 pub enum Subject<'a, K> {
     /// Whatever the store has under this key.
     Unread(&'a K),
-    /// A result with these tags.
-    Result(&'a Tags, Provenance),
+    /// A result with these tags. Without its key, the implied tags do not count.
+    Result(&'a Tags, Provenance, Option<&'a K>),
 }
 
 /// What is about to happen to a result.
@@ -81,8 +91,6 @@ pub enum Validity {
         /// The time of the verdict.
         now: Instant,
     },
-    /// A write has shortened its lifetimes, but it serves until its original expiry, so that an outage of the database does not cost it.
-    StandIn,
     /// It must not be used.
     Removed,
     /// Only the store can tell, once it has received the pending writes of this process.
@@ -94,14 +102,14 @@ impl Validity {
     pub(crate) fn is_current(self) -> bool {
         match self {
             Self::Current => true,
-            Self::Provisional(_) | Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => false,
+            Self::Provisional(_) | Self::Expired { .. } | Self::Removed | Self::AskStore => false,
         }
     }
 
     /// Returns whether the result may be used, once its [`expiry`](Self::expiry) or its [`limit`](Self::limit) is applied.
     pub(crate) fn is_usable(self) -> bool {
         match self {
-            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::StandIn => true,
+            Self::Current | Self::Provisional(_) | Self::Expired { .. } => true,
             Self::Removed | Self::AskStore => false,
         }
     }
@@ -110,7 +118,7 @@ impl Validity {
     pub(crate) fn needs_store(self) -> bool {
         match self {
             Self::AskStore => true,
-            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::StandIn | Self::Removed => false,
+            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::Removed => false,
         }
     }
 
@@ -119,19 +127,11 @@ impl Validity {
         self.is_usable() || self.needs_store()
     }
 
-    /// Returns whether the result outlasts its shortened lifetimes in order to replace an error.
-    pub(crate) fn stands_in(self) -> bool {
-        match self {
-            Self::StandIn => true,
-            Self::Current | Self::Provisional(_) | Self::Expired { .. } | Self::Removed | Self::AskStore => false,
-        }
-    }
-
     /// Returns the expiry, and the time of the verdict.
     pub(crate) fn expiry(self) -> Option<(Expiry, Instant)> {
         match self {
             Self::Expired { expiry, now } => Some((expiry, now)),
-            Self::Current | Self::Provisional(_) | Self::StandIn | Self::Removed | Self::AskStore => None,
+            Self::Current | Self::Provisional(_) | Self::Removed | Self::AskStore => None,
         }
     }
 
@@ -139,7 +139,7 @@ impl Validity {
     pub(crate) fn limit(self) -> Option<Lifetimes> {
         match self {
             Self::Provisional(limited) => Some(limited),
-            Self::Current | Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => None,
+            Self::Current | Self::Expired { .. } | Self::Removed | Self::AskStore => None,
         }
     }
 
@@ -148,7 +148,7 @@ impl Validity {
         let limited = match self {
             Self::Current => full,
             Self::Provisional(limited) => limited,
-            Self::Expired { .. } | Self::StandIn | Self::Removed | Self::AskStore => return self,
+            Self::Expired { .. } | Self::Removed | Self::AskStore => return self,
         };
         Self::Provisional(Lifetimes { fresh: limited.fresh.min(ttl), keep: limited.total(), ..limited })
     }
@@ -170,8 +170,6 @@ pub struct Windows {
 pub struct KeyWrites {
     /// Their times.
     pub writes: Writes,
-    /// The time of the lease.
-    pub known_at: Instant,
     /// The start of the work.
     pub began: Instant,
 }
@@ -200,30 +198,41 @@ pub struct Knowledge<'a, Clock> {
 
 /// Returns whether a result may be used in this way.
 #[inline]
-pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, impl Fn() -> Instant>) -> Validity {
-    let &Subject::Result(tags, provenance) = subject else { return judge_unread(usage, known) };
+pub fn judge(
+    subject: &Subject<'_, impl Implying>,
+    usage: Use<'_>,
+    known: &Knowledge<'_, impl Fn() -> Instant>,
+) -> Validity {
+    let &Subject::Result(tags, provenance, key) = subject else { return judge_unread(usage, known) };
+    // Deriving the implied tags takes two hashes, which most hits are spared.
+    let since = if matches!(usage, Use::Store(..)) { PurgeNumber::default() } else { tags.last_purge };
+    let implied = key.filter(|_| known.list.last_implied > since && !tags.is_job()).map(Implying::implied_tags);
+
+    // An open write may have committed between the start of the work and the arrival.
+    if matches!(usage, Use::Join(arrival, _) if tags.overlaps() && !began_after(arrival, provenance)) {
+        return Validity::Removed;
+    }
 
     // A write concerns only the callers that arrive after it. Otherwise frequent writes would starve those who wait.
     let has_later_purge = match usage {
         Use::Join(arrival, _) => purges_before(arrival, provenance, known.own) > tags.last_purge,
         _ => true,
     };
-    if has_later_purge && known.list.is_purged(tags) {
+    if has_later_purge && known.list.is_purged(tags, implied) {
         return Validity::Removed;
     }
     if known.own.is_some_and(|own| own.concern(tags, provenance, usage)) {
         return if matches!(usage, Use::Hit | Use::NearHit) { Validity::AskStore } else { Validity::Removed };
     }
 
-    let is_expired = has_later_purge && known.list.expiry(tags, Instant::ZERO).is_some();
-    let expiry = is_expired.then(&known.now).and_then(|now| Some((known.list.expiry(tags, now)?, now)));
+    let is_expired = has_later_purge && known.list.expiry(tags, implied, Instant::ZERO).is_some();
+    let expiry = is_expired.then(&known.now).and_then(|now| Some((known.list.expiry(tags, implied, now)?, now)));
     match (usage, expiry) {
-        (Use::Store(lifetimes, windows), _) => judge_new(tags, *lifetimes, windows, expiry, known),
-        (Use::InsteadOfError, _) if is_expired || tags.is_provisional() => Validity::StandIn,
+        (Use::Store(lifetimes, windows), _) => judge_new(tags, implied, *lifetimes, windows, expiry, known),
         (_, None) => Validity::Current,
         (Use::NearHit, Some(_)) => Validity::AskStore,
         (Use::Join(_, record), Some((expiry, now)))
-            if expiry.at <= now && !record.is_some_and(|record| expire(*record, expiry, now).is_usable()) =>
+            if !record.is_some_and(|record| expire(*record, expiry, now).is_usable()) =>
         {
             Validity::Removed
         }
@@ -231,18 +240,27 @@ pub fn judge<K>(subject: &Subject<'_, K>, usage: Use<'_>, known: &Knowledge<'_, 
     }
 }
 
-/// Returns whether [`judge`] would find a subject current in any list with this last purge and this last purge of everything, if no
-/// write is pending. Two numbers can be read without a lock.
+/// Returns whether [`judge`] would find a subject current, if no write is pending. `head` returns the list's last purge, and its last
+/// one that concerns results without tags. Two numbers can be read without a lock.
 #[inline]
 pub fn is_plainly_current<K>(
     subject: &Subject<'_, K>,
     usage: Use<'_>,
     head: impl FnOnce() -> [PurgeNumber; 2],
 ) -> bool {
-    let Subject::Result(tags, _) = subject else { return true };
-    let [last, everything] = head();
-    !matches!(usage, Use::Store(..) | Use::InsteadOfError)
-        && tags.last_purge >= if tags.is_tagged() { last } else { everything }
+    let Subject::Result(tags, ..) = subject else { return true };
+    let [last, untagged] = head();
+    let needs_verdict = matches!(usage, Use::Store(..)) || matches!(usage, Use::Join(..)) && tags.overlaps();
+    !needs_verdict && tags.last_purge >= if tags.is_tagged() { last } else { untagged }
+}
+
+/// Returns whether the work for a result has certainly begun after a caller arrived.
+fn began_after(arrival: Stamp, provenance: Provenance) -> bool {
+    match provenance {
+        Provenance::Work(began) => began > arrival.own,
+        Provenance::Flight(fence) => arrival.running.is_some_and(|running| fence > running),
+        Provenance::Read(_) | Provenance::Store => false,
+    }
 }
 
 /// Returns the age of the last write to a key or its `tags` in whose window work begins `now`.
@@ -258,9 +276,10 @@ fn judge_unread<Clock>(usage: Use<'_>, known: &Knowledge<'_, Clock>) -> Validity
     if known.is_key_pending || is_purge_pending { Validity::AskStore } else { Validity::Current }
 }
 
-/// Shortens the lifetimes of a new result whose work began in the window of a write, or before an `expiry`.
+/// Shortens the lifetimes of a new result whose work began during a write, in its window, after a stamp or before an `expiry`.
 fn judge_new(
     tags: &Tags,
+    implied: Option<ImpliedTags>,
     full: Lifetimes,
     windows: &Windows,
     expiry: Option<(Expiry, Instant)>,
@@ -270,15 +289,19 @@ fn judge_new(
     if tags.is_job() {
         return Validity::Current;
     }
+    if tags.overlaps() {
+        return Validity::Provisional(Lifetimes::default());
+    }
 
-    let of_key = |key: KeyWrites| key.writes.continued(key.known_at, key.began).limit(key.began, windows.settle, full);
-    let mut limited = windows.of_key.map_or(full, of_key);
-    let mut recent = windows.of_key.and_then(|key| key.writes.recent(key.began, windows.settle));
-    if tags.is_tagged() {
+    let mut limited = windows.of_key.map_or(full, |key| key.writes.limit(key.began, windows.settle, full));
+    let mut is_in_window = windows.of_key.is_some_and(|key| key.writes.recent(key.began, windows.settle).is_some());
+    if tags.is_tagged() || implied.is_some() {
         let began = (known.now)().before(windows.elapsed);
         let writes = known.list.writes(tags.tags.iter().copied());
         limited = writes.limit(began, windows.settle, limited);
-        recent = recent.or(writes.recent(began, windows.settle));
+        let in_doubt = known.list.doubt(tags, implied).limit(began, windows.elapsed, limited);
+        limited = in_doubt.unwrap_or(limited);
+        is_in_window |= in_doubt.is_some() || writes.recent(began, windows.settle).is_some();
     }
     // Readers end the fresh time, but cannot count a stale window from before the record was stored.
     if let Some((Expiry { at, .. }, now)) = expiry {
@@ -286,7 +309,7 @@ fn judge_new(
     }
 
     // Lifetimes that are short anyway need the mark too, or a revalidation or another cache would prolong them.
-    let is_kept_in_window = recent.is_some() && !full.total().is_zero();
+    let is_kept_in_window = is_in_window && !full.total().is_zero();
     if is_kept_in_window || limited.usable() < full.usable() {
         Validity::Provisional(limited)
     } else {
@@ -314,7 +337,7 @@ impl OwnPurges {
             (Provenance::Read(sent), _) if self.delivered.purge == PurgeNumber::default() => {
                 last.is_some() || tags.is_tagged() && self.delivered.own > sent
             }
-            (Provenance::Read(_) | Provenance::Store, _) => last.is_some(),
+            (Provenance::Read(_) | Provenance::Flight(_) | Provenance::Store, _) => last.is_some(),
         }
     }
 }

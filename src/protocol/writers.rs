@@ -16,6 +16,9 @@ pub const MIN_PAUSE: Duration = Duration::from_secs(60);
 /// The most that one probe advances the clock. After a longer gap, the store was probably out of reach.
 pub const MAX_STEP: Duration = Duration::from_secs(2);
 
+/// The number of entries beyond which a process registers for everything, because each probe carries them all.
+const MAX_TAGS: usize = 256;
+
 /// The entries that one process should have in the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Registration {
@@ -31,7 +34,7 @@ impl Registration {
     pub fn note_write(&mut self, tag: Tag) -> bool {
         let is_new = !self.tags.contains(&tag) && !self.tags.contains(&Tag::EVERYTHING);
         if is_new {
-            self.tags.push(tag);
+            self.tags.push(if self.tags.len() < MAX_TAGS { tag } else { Tag::EVERYTHING });
         }
 
         let has_changed = is_new || self.has_left;

@@ -6,14 +6,16 @@
 //!
 //! Some writes also *expire* the results from before them, instead of removing them.
 
+mod doubt;
 mod effects;
 mod history;
+mod open;
 #[cfg(test)]
 mod tests;
 
-#[cfg(feature = "redis")]
-pub use self::effects::DEFAULT_WINDOW;
 pub use self::{
-    effects::{Expiry, GRACE, Write, WriteKind, Writes, derived_fresh_time, expire},
+    doubt::Doubt,
+    effects::{DEFAULT_WINDOW, Expiry, Write, WriteKind, Writes, derived_fresh_time, expire},
     history::History,
+    open::{MARK_LIFETIME, OPEN_LEASE, OpenTags, OpenWrites, mark},
 };

@@ -62,7 +62,7 @@ async fn commit_that_outlasts_both_timeouts_leaves_no_page_outdated() {
     assert_eq!(send(&app, request("POST", "/save", &[], ())).await.status(), StatusCode::GATEWAY_TIMEOUT);
     sleep(secs(14)).await;
     assert_eq!(text(send(&app, get("/page")).await).await, "0");
-    sleep(secs(6)).await;
+    sleep(secs(15)).await;
     assert_eq!(text(send(&app, get("/page")).await).await, "1");
 }
 

@@ -49,7 +49,7 @@ async fn response_needs_little_more_memory_than_its_body() {
     }
 }
 
-/// Fails if a key costs a task or a pending write, after a success or a failure, or if the list purges another value.
+/// Fails if a key costs a task or a pending write, after a success or a failure, or if the list purges another group.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn write_of_100_000_keys_needs_under_50_mb() {
@@ -77,6 +77,8 @@ async fn write_of_100_000_keys_needs_under_50_mb() {
     let server = Server::start();
     let redis = patient("memory").connect(&server.url()).await.unwrap();
     let rows = Group::<u32>::new(redis.clone(), "rows").ttl(Duration::from_secs(3600));
+    let others = Group::<u32>::new(redis.clone(), "others").ttl(Duration::from_secs(3600));
+    others.put(0, &0).await.unwrap();
     for key in [99_999, 100_000] {
         rows.put(key, &0).await.unwrap();
     }
@@ -88,5 +90,7 @@ async fn write_of_100_000_keys_needs_under_50_mb() {
     println!("{megabytes} MB after a {ending}");
     assert!(megabytes < 50);
     assert_eq!(rows.get(99_999).await.unwrap(), None);
-    assert!(rows.get(100_000).await.unwrap().is_some());
+    // The failure of so many keys stamps their whole group.
+    assert_eq!(rows.get(100_000).await.unwrap().is_some(), ending == "success");
+    assert!(others.get(0).await.unwrap().is_some());
 }

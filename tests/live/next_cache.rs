@@ -156,9 +156,12 @@ async fn with_default(uri: Uri, mut response: Response) -> Response {
     response
 }
 
-/// Pages that declare a lifetime of an hour or more.
-const LONG_LIVED: [&str; 6] =
-    ["/item", "/list?s-maxage", "/list?aged", "/list?expires", "/list?aged-expires", "/list?accel"];
+/// Returns pages that declare a lifetime of an hour or more. One with `s-maxage` has no stale window, so it is never served expired.
+fn long_lived(setup: Setup) -> Vec<&'static str> {
+    let mut pages = vec!["/item", "/list?aged", "/list?expires", "/list?aged-expires", "/list?accel"];
+    pages.extend((setup != Setup::Expired).then_some("/list?s-maxage"));
+    pages
+}
 
 fn with_each_cache<const N: usize>(setups: [Setup; N]) -> impl Iterator<Item = (Setup, Cache)> {
     let pairs = setups.into_iter().flat_map(|setup| [(setup, Cache::Nginx), (setup, Cache::Varnish)]);
@@ -172,15 +175,15 @@ async fn cache_drops_an_outdated_page_with_the_layer() {
         let site = Site::new(setup).await;
         let cache = cache.start(&site.app, HOUR).await;
 
-        site.write_with_lag(&LONG_LIVED).await;
-        for page in LONG_LIVED {
+        site.write_with_lag(&long_lived(setup)).await;
+        for page in long_lived(setup) {
             read(&site.app, page).await;
             assert_eq!(fetch(&cache, page).await, (0, false));
         }
 
         site.origin.database.catch_up();
         site.origin.state().is_down = false;
-        for page in LONG_LIVED {
+        for page in long_lived(setup) {
             until((page, 1), async || (page, fetch(&cache, page).await.0)).await;
         }
         until((1, true), async || fetch(&cache, "/untouched").await).await;
@@ -193,7 +196,7 @@ async fn cache_stores_the_same_pages_as_without_the_layer() {
     for (setup, cache) in with_each_cache([Setup::NoLayer, Setup::Expired, Setup::Provisional]) {
         let site = Site::new(setup).await;
         let cache = cache.start(&site.app, HOUR).await;
-        let pages = [&["/list?personal", "/list?nothing", "/list?public"][..], &LONG_LIVED].concat();
+        let pages = [&["/list?personal", "/list?nothing", "/list?public"][..], &long_lived(setup)].concat();
 
         site.write_with_lag(&pages).await;
         for page in &pages[1..] {

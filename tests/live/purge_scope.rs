@@ -123,9 +123,9 @@ async fn failed_purge_spares_what_has_no_tags() {
     }
 }
 
-/// Fails if a new replica copies more of a long list of purges than its reads need, or misses a purge that it has skipped.
+/// A new replica skips a long list of purges, and then needs its last minute for stamps. Fails if it copies a part twice, or misses a purge.
 #[tokio::test]
-async fn new_replica_copies_only_the_purges_that_it_needs() {
+async fn new_replica_copies_a_long_list_of_purges_once() {
     let server = Server::start();
     let writer = replica(&server).await;
     let put = async |key: &str, tag| tagged(&writer, tag).put(key, &"stored".to_owned()).await.unwrap();
@@ -142,12 +142,11 @@ async fn new_replica_copies_only_the_purges_that_it_needs() {
     for (key, is_stored) in [("plain", true), ("recent", true), ("recent and purged", false)] {
         assert_eq!(new.get(key).await.unwrap().is_some(), is_stored, "{key}");
     }
-    let received: usize = proxy.traffic().iter().map(|traffic| traffic.received).sum();
-    assert!(received < 100_000, "{received} bytes, where the list has 740 000");
-
     for (key, is_stored) in [("old and purged", false), ("old", true)] {
         assert_eq!(new.get(key).await.unwrap().is_some(), is_stored, "{key}");
     }
+    let received: usize = proxy.traffic().iter().map(|traffic| traffic.received).sum();
+    assert!(received < 900_000, "{received} bytes, where the list has 740 000");
 }
 
 /// Fails if a replica whose purge has failed returns a value with its tag, from a record or from a flight. These have begun after another

@@ -139,6 +139,8 @@ async fn page_stays_outdated_after_further_expiries() {
 async fn hot_page_is_served_stale_after_frequent_or_bunched_expiries() {
     for reader in READERS {
         let shop = Shop::start(reader).await;
+        // Skipped purges may hide a stamp, which would make the first page provisional.
+        sleep(Duration::from_secs(70)).await;
         for (written, page) in TARGETS {
             assert!(shop.serves_current(page).await);
             for (quiet, count, pause) in

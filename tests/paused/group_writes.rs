@@ -10,7 +10,7 @@ use std::{
 
 use axum::{Router, extract::State, routing::put};
 use fakes::faulty_backend::FaultyBackend;
-use support::{LONG, MS, log::Log};
+use support::{LONG, MS};
 use tokio::{
     runtime::Builder,
     task::JoinSet,
@@ -85,7 +85,7 @@ async fn expiring_write_keeps_the_stale_window() {
     assert!(matches!(group.get(0).await.unwrap().unwrap().source, Source::Stale { .. }));
 }
 
-/// Fails if the schedule has a gap or ends early, on any backend, or misses a near cache or another version.
+/// Fails if a stamp ends early, on any backend, or misses a near cache or another version.
 #[tokio::test(start_paused = true)]
 async fn late_commit_shows_within_twice_its_delay() {
     let server = Server::start();
@@ -112,7 +112,7 @@ async fn late_commit_shows_within_twice_its_delay() {
     trials.join_all().await;
 }
 
-/// Fails if any way to abandon a write starts no schedule.
+/// Fails if any way to abandon a write leaves no stamp.
 #[tokio::test(start_paused = true)]
 async fn abandoned_write_expects_a_late_commit() {
     let group = rows(Memory::new());
@@ -196,19 +196,20 @@ async fn writer_sees_its_commits_during_an_outage() {
     assert_eq!(read(&group, 0, 3).await, 3);
 }
 
-/// Fails if each failure costs a command or postpones the next one, or if the schedule does not start over, or never ends.
+/// Fails if a custom backend repeats each failure on its own, or if the repeats do not start over, or never end.
 #[tokio::test(start_paused = true)]
-async fn failures_of_one_key_share_a_schedule() {
-    let memory = Memory::new();
-    // Each invalidation by a custom backend is a removal, so the misses count them.
-    let group = rows(FaultyBackend::on(&memory));
-    let mut misses = 0;
-    for _ in 0..1000 {
+async fn failures_of_one_key_share_their_repeats_on_a_custom_backend() {
+    let group = rows(FaultyBackend::on(&Memory::new()));
+    for _ in 0..100 {
         fail(&group, 0).await;
         sleep(100 * MS).await;
-        misses = read(&group, 0, misses + 1).await;
     }
-    assert!((85..=100).contains(&misses), "{misses} in 100 s");
+    let mut misses = 0;
+    for _ in 0..1000 {
+        misses = read(&group, 0, misses + 1).await;
+        sleep(100 * MS).await;
+    }
+    assert_eq!(misses, 1 + 7);
 
     for delay in [SECOND, 60 * SECOND] {
         sleep(40 * SECOND).await;
@@ -220,51 +221,26 @@ async fn failures_of_one_key_share_a_schedule() {
     assert_eq!(read(&group, 0, 3).await, NEW);
 }
 
-/// Fails if `drain` sends nothing, waits for the schedule or ends it, or if `begin_shutdown` uses up its invalidation.
+/// Fails if a long list fills the list of purges, and so purges the tagged values of others, or if its keys have no stamp.
 #[tokio::test(start_paused = true)]
-async fn drain_sends_one_more_invalidation() {
-    let server = Server::start();
-    let redis = server.connect().await;
-    let reader = rows(server.connect().await);
-    fail(&rows(redis.clone()), 0).await;
-    redis.begin_shutdown();
-    sleep(25 * SECOND).await;
-    reader.put(0, &0).await.unwrap();
+async fn failure_of_a_long_list_stamps_its_whole_group() {
+    let memory = Memory::new();
+    let (group, other) = (rows(memory.clone()), Group::new(memory, "other").ttl(LONG).tags(|_| ["other"]));
+    read(&other, 0, OLD).await;
 
-    takes(MS..=MOMENT, redis.drain(LONG)).await;
-    sleep(SECOND + MOMENT).await;
-    assert_eq!(read(&reader, 0, OLD).await, OLD);
-    assert_commit_shows(&reader, 0, 20 * SECOND).await;
+    group.write_many(0..120_000_u32, ready(Err::<(), _>("reset"))).await.unwrap_err();
+    assert_commit_shows(&group, 7, 20 * SECOND).await;
+    assert_eq!(read(&other, 0, NEW).await, OLD);
 }
 
-/// Fails if the schedules have no limit, or if a key above it is not invalidated or not logged.
-#[tokio::test(start_paused = true)]
-async fn key_above_the_limit_is_invalidated_once_and_logged() {
-    let log = Log::install();
-    let group = rows(Memory::new());
-    for key in 1..=10_000 {
-        fail(&group, key).await;
-    }
-    log.assert(&[]);
-
-    read(&group, 0, OLD).await;
-    fail(&group, 0).await;
-    fail(&group, 0).await;
-    log.assert(&[&["WARN", "10000 keys"]]);
-    sleep(SECOND + MOMENT).await;
-    assert_eq!(read(&group, 0, NEW).await, NEW);
-}
-
-/// Fails if a drop after the end of the runtime panics, is silent, or leaves a schedule that no task runs.
+/// Fails if a drop after the end of the runtime panics, or keeps later failures from leaving a stamp.
 #[test]
 fn write_outlives_its_runtime() {
     let runtime = || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let log = Log::install();
     let group = rows(Memory::new());
     let mut write = Box::pin(group.write(0, pending::<Result<(), ()>>()));
     runtime().block_on(async { timeout(MS, &mut write).await.unwrap_err() });
     drop(write);
-    log.assert(&[&["WARN", "has shut down"]]);
 
     runtime().block_on(async {
         fail(&group, 0).await;

@@ -2,7 +2,7 @@
 
 use std::{
     convert::Infallible,
-    future::ready,
+    future::{pending, ready},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -25,7 +25,7 @@ use tokio::{
 use tower::ServiceExt;
 use tower_singleflight::{Group, Invalidation, SingleflightLayer, backend::Redis};
 
-use crate::rig::{APP, Endpoint, MOMENT, Proxy, RECOVERY, Server, assert_elapsed};
+use crate::rig::{APP, Endpoint, MOMENT, Proxy, RECOVERY, Server, assert_elapsed, takes, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(15);
@@ -148,7 +148,7 @@ async fn silent_writer_causes_one_purge_of_its_layer() {
 
     sleep(3 * MINUTE).await;
     let [line] = purges(&log).try_into().unwrap();
-    assert!(line.contains("WARN") && line.contains("`drain`") && line.contains("their layers"), "{line}");
+    assert!(line.contains("WARN") && line.contains("`drain`") && line.contains("the layers and groups"), "{line}");
     assert!(!has_list(&server));
 }
 
@@ -170,7 +170,8 @@ async fn purge_of_a_layer_is_soft() {
 #[tokio::test(start_paused = true)]
 async fn writer_without_a_tag_of_its_own_causes_a_purge_of_everything() {
     let server = Server::start();
-    let [reader, writer] = after_write(&server, write_row).await;
+    let write_tags = async |writer: &Replica| writer.rows.write_tags(["a"], ready(Ok::<_, ()>(()))).await.unwrap();
+    let [reader, writer] = after_write(&server, write_tags).await;
     writer.die();
     assert_eq!(reader.versions_after_lost_write(2 * SILENCE).await, [1; 3]);
 
@@ -182,6 +183,54 @@ async fn writer_without_a_tag_of_its_own_causes_a_purge_of_everything() {
     sleep(MOMENT).await;
     writer.die();
     assert_eq!(reader.versions_after_lost_write(2 * SILENCE).await, [1; 3]);
+}
+
+/// Fails if the purge reaches another group or a job, misses a version or a near cache, or leaves a stale value.
+#[tokio::test(start_paused = true)]
+async fn lost_writer_costs_only_the_values_of_its_groups() {
+    let server = Server::start();
+    let [reader, writer] = after_write(&server, write_row).await;
+    let near = server.connect_with(Redis::builder(APP).near_cache(1 << 20)).await;
+    let other = Group::<u32>::new(near.clone(), "other").ttl(LONG);
+    let second = Group::<u32>::new(near, "rows").version(2).ttl(LONG).stale_while_revalidate(LONG);
+    for group in [&other, &second] {
+        group.put(1, &7).await.unwrap();
+        assert!(group.get(1).await.unwrap().is_some());
+    }
+    let job = async |result| reader.rows.run_strict("job", move || ready(Ok::<_, Infallible>(result))).await.unwrap();
+    job(1).await;
+
+    writer.die();
+    assert_eq!(reader.versions_after_lost_write(2 * SILENCE).await, [0, 0, 1]);
+    assert_eq!([other.get(1).await.unwrap().is_some(), second.get(1).await.unwrap().is_some()], [true, false]);
+    assert_eq!(job(2).await, 1);
+}
+
+/// Fails if a replica that has skipped most of a long list keeps serving the values of the lost writer's group.
+#[tokio::test(start_paused = true)]
+async fn new_replica_finds_the_purge_of_a_group_behind_many_others() {
+    let server = Server::start();
+    let [reader, writer] = after_write(&server, write_row).await;
+    reader.rows.put(1, &7).await.unwrap();
+    reader.rows.purge_tags((0..3000).map(|tag| tag.to_string())).await.unwrap();
+    writer.die();
+    sleep(3 * MINUTE).await;
+
+    let new = Replica::start(&server, &reader.database).await;
+    until(false, async || new.rows.get(1).await.unwrap().is_some()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_unregisters_although_a_slow_read_outlasts_it() {
+    let server = Server::start();
+    let [reader, writer] = after_write(&server, write_row).await;
+    let rows = writer.rows.clone();
+    tokio::spawn(async move { rows.run(9, pending::<Result<u32, Infallible>>).await });
+    sleep(MOMENT).await;
+    takes(SECOND..=SECOND + MOMENT, writer.redis.drain(SECOND)).await;
+
+    writer.die();
+    assert_eq!(reader.versions_after_lost_write(MINUTE).await, [0; 3]);
 }
 
 /// Fails if the entry waits for the next periodic probe.
@@ -196,7 +245,7 @@ async fn drain_unregisters_until_the_next_write() {
         }
 
         writer.die();
-        assert_eq!(reader.versions_after_lost_write(MINUTE).await, [u32::from(writes_again); 3]);
+        assert_eq!(reader.versions_after_lost_write(MINUTE).await, [0, 0, u32::from(writes_again)]);
     }
 }
 
@@ -211,7 +260,7 @@ async fn drain_that_gives_up_stays_registered() {
     writer.die();
     server.refuse_writes(false);
     sleep(RECOVERY).await;
-    assert_eq!(reader.versions_after_lost_write(MINUTE).await, [1; 3]);
+    assert_eq!(reader.versions_after_lost_write(MINUTE).await, [0, 0, 1]);
 }
 
 #[tokio::test(start_paused = true)]

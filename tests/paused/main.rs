@@ -4,6 +4,7 @@ mod absent_leaders;
 mod attacks;
 mod bursts;
 mod dead_leaders;
+mod doubts;
 mod expiries;
 mod failovers;
 mod faults;

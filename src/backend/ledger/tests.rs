@@ -56,7 +56,6 @@ fn name(validity: Validity) -> &'static str {
         Validity::Current => ".",
         Validity::Provisional(_) => "short",
         Validity::Expired { .. } => "stale",
-        Validity::StandIn => "stands",
         Validity::Removed => "no",
         Validity::AskStore => "ask",
     }
@@ -84,7 +83,7 @@ async fn row(purge: &Purge, kind: WriteKind, delivery: Delivery, tags: &[Tag]) -
         (Provenance::Store, Use::InsteadOfQueue),
         (Provenance::Store, Use::Outage),
     ];
-    uses.map(|(provenance, usage)| name(ledger.judge(Subject::Result(&tags, provenance), usage))).into()
+    uses.map(|(provenance, usage)| name(ledger.judge(Subject::Result(&tags, provenance, None), usage))).into()
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,9 +99,9 @@ async fn older_result_is_judged_by_kind_delivery_and_use() {
                 (true, Pending) =>                  "ask    ask  .     no   no     no    no     no    no",
                 (true, Acknowledged | Retried) =>   "no     no   .     no   no     no    no     no    no",
                 (false, Acknowledged) if kind == WriteKind::Unknown =>
-                                                    "stale  ask  .     no   no     short stands stale stale",
-                (false, Acknowledged) =>            "stale  ask  .     no   stale  short stands stale stale",
-                (false, Retried) =>                 "stale  ask  .     .    .      short stands stale stale",
+                                                    "stale  ask  .     no   no     short stale  stale stale",
+                (false, Acknowledged) =>            "stale  ask  .     no   stale  short stale  stale stale",
+                (false, Retried) =>                 "stale  ask  .     .    .      short stale  stale stale",
             };
             let case = format!("{purge:?}, {kind:?}, {delivery:?}");
             let row = async |tags| row(&purge, kind, delivery, tags).await;
@@ -116,7 +115,7 @@ async fn older_result_is_judged_by_kind_delivery_and_use() {
     }
 }
 
-/// Fails if a pending purge ends coalescing and the outage cache, or if a provisional result replaces a queue until its TTL.
+/// Fails if a pending purge ends coalescing and the outage cache.
 #[tokio::test(start_paused = true)]
 async fn later_work_is_at_most_provisional() {
     for (kind, delivery) in WriteKind::ALL.into_iter().flat_map(|kind| DELIVERIES.map(|delivery| (kind, delivery))) {
@@ -124,7 +123,7 @@ async fn later_work_is_at_most_provisional() {
         write(&ledger, &Purge::Tags(vec![TAG]), kind, delivery);
         let began = ledger.stamp();
         let tags = Tags { tags: vec![TAG, Tag::PROVISIONAL], last_purge: began.purge };
-        let judge = |usage| name(ledger.judge(Subject::Result(&tags, Provenance::Work(began.own)), usage));
+        let judge = |usage| name(ledger.judge(Subject::Result(&tags, Provenance::Work(began.own), None), usage));
 
         let windows = Windows { settle: 10 * SECOND, ..Windows::default() };
         let uses = [
@@ -135,7 +134,7 @@ async fn later_work_is_at_most_provisional() {
             Use::InsteadOfError,
         ];
         let stored = if matches!(delivery, Acknowledged | Retried) { "short" } else { "." };
-        assert_eq!(uses.map(judge), [stored, ".", ".", ".", "stands"], "{kind:?}, {delivery:?}");
+        assert_eq!(uses.map(judge), [stored, ".", ".", ".", "."], "{kind:?}, {delivery:?}");
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
         store::{Notices, Slot},
         time,
         validity::{Knowledge, Provenance, Subject, Use, judge},
-        writes::{Expiry, Writes},
+        writes::{DEFAULT_WINDOW, Expiry, Writes},
     },
 };
 
@@ -164,8 +164,7 @@ impl Store {
                 room.insert(Entry::default())
             }
         };
-        entry.include_tags_of(key);
-        entry.apply_purges(&self.purges, now);
+        entry.apply_purges(key, &self.purges, now);
         (entry, &self.replicas)
     }
 
@@ -276,12 +275,14 @@ impl Store {
     /// Applies a write to keys and their variants, and opens their windows.
     pub(super) fn write(&mut self, keys: &[Key], write: Write) {
         let now = self.now();
-        let window = write.window();
+        let window = if write.kind.is_unknown() { write.window().max(DEFAULT_WINDOW) } else { write.window() };
         let expiry = write.kind.expiry(now);
         for key in keys {
             let mut unkept = Writes::default();
             let writes = if window.is_zero() { &mut unkept } else { self.windows.open(key, now, window) };
-            if writes.note(write.kind, now) {
+            let continues_series = writes.continues_series(write.kind, now);
+            writes.note(write.kind, now);
+            if !continues_series {
                 self.invalidate(key, now, expiry);
                 self.invalidate_variants(key, now, expiry);
             }
@@ -368,16 +369,13 @@ impl Entry {
         self.payload = None;
     }
 
-    /// Adds the tags of rules that the layer which stored the record did not have.
-    pub(super) fn include_tags_of(&mut self, key: &Key) {
+    pub(super) fn apply_purges(&mut self, key: &Key, purges: &PurgeList, now: time::Instant<time::Store>) {
         if self.payload.is_some() {
+            // The layer that stored the record may have lacked some rules.
             self.tags.include(key.tags());
         }
-    }
-
-    pub(super) fn apply_purges(&mut self, purges: &PurgeList, now: time::Instant<time::Store>) {
         let known = Knowledge { list: purges, own: None, is_key_pending: false, now: || now };
-        let validity = judge::<Key>(&Subject::Result(&self.tags, Provenance::Store), Use::Hit, &known);
+        let validity = judge(&Subject::Result(&self.tags, Provenance::Store, Some(key)), Use::Hit, &known);
         if !validity.is_kept() {
             if self.payload.is_some() {
                 report_overflow(purges, &self.tags);

@@ -61,7 +61,7 @@ impl Client {
             };
             // The reply may show another purge. The work must know all purges from before its start.
             let checked = match &mut found {
-                Some(found) => self.judge(found, arrived).await.map(|is_kept| (!is_kept).then_some(found.fence)),
+                Some(found) => self.judge(key, found, arrived).await.map(|is_kept| (!is_kept).then_some(found.fence)),
                 // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
                 // so does the successor of a dead leader.
                 None if self.local.is_cluster() && begin.expects_record != has_led => {
@@ -116,8 +116,8 @@ impl Client {
     }
 
     /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
-    async fn judge(&self, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
-        let validity = self.purges.judge(found, arrived).await?;
+    async fn judge(&self, key: &Key, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
+        let validity = self.purges.judge(key, found, arrived).await?;
         if let Some((expiry, now)) = validity.expiry() {
             found.expire(expiry, now);
         }
@@ -195,7 +195,7 @@ impl Client {
         arrived: Arrived,
     ) -> Result<Option<Found>, BackendError> {
         if let Some(mut found) = found
-            && self.judge(&mut found, arrived).await?
+            && self.judge(key, &mut found, arrived).await?
         {
             return Ok(Some(found));
         }

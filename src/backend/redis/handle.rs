@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::{
     client::Client,
@@ -101,11 +104,10 @@ impl Redis {
 
     /// Waits, for at most `limit`, until other replicas have everything they need from this one: the results of running work,
     /// invalidations and purges (including those being retried), and lock releases. Meanwhile no request joins its streamed bodies.
-    /// What a recent write of unknown outcome may have changed is invalidated once more.
     ///
     /// Call it during graceful shutdown, after the server and all background jobs have stopped and before the process exits.
     /// Otherwise other replicas run the work again. If this process has written through a layer or
-    /// [`Group::write`](crate::Group::write), they also purge the cache about 15 s later, because its invalidations may be lost.
+    /// [`Group::write`](crate::Group::write), they also purge what it has written to about 15 s later, because its invalidations may be lost.
     /// Choose a `limit` that is longer than your longest work and shorter than the grace period before the process is killed. Also
     /// call it before a serverless instance freezes. See [graceful shutdown](crate::docs::production#graceful-shutdown).
     ///
@@ -136,12 +138,19 @@ impl Redis {
     /// Cancel safe. The work continues.
     pub async fn drain(&self, limit: Duration) {
         let state = &self.0.process_state;
-        let started = Instant::now();
-        if state.drain(limit).await {
+        let patience = self.budget().saturating_mul(2).min(limit / 2);
+        let (drained, is_drained) = oneshot::channel();
+        let drain = async {
+            state.drain(limit).await;
+            let _ = drained.send(());
+        };
+        let leave = async {
+            // A slow read can outlast the drain, and owes no invalidation.
+            let _ = timeout(limit - patience, is_drained).await;
             let owes_nothing = || state.attached_writes.is_empty() && state.ledger.log.undelivered() == 0;
-            let patience = self.budget().saturating_mul(2).min(limit.saturating_sub(started.elapsed()));
             patient_timeout(patience, self.0.local.roster.leave(owes_nothing)).await;
-        }
+        };
+        tokio::join!(biased; drain, leave);
     }
 
     pub(super) async fn begin_with(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
@@ -367,8 +376,8 @@ impl Extras for Redis {
         true
     }
 
-    fn note_write(&self, tag: Tag) {
-        self.0.local.roster.note_write(tag);
+    fn note_write(&self, tag: Tag, max_work: Duration) {
+        self.0.local.roster.note_write(tag, max_work);
     }
 
     fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {
@@ -393,6 +402,10 @@ impl Extras for Redis {
 
     fn write_tags<'a>(&'a self, tags: &'a [Tag], kind: WriteKind) -> Option<Reply<'a, ()>> {
         Some(Box::pin(time_round_trip("purge", self.0.purge(tags, kind), label)))
+    }
+
+    fn write_marks<'a>(&'a self, entries: &'a [Tag], obsolete: &'a [Tag]) -> Reply<'a, ()> {
+        Box::pin(time_round_trip("purge", async { Ok(self.0.purges.write_marks(entries, obsolete).await?) }, label))
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {

@@ -43,12 +43,15 @@ async fn purge_when_due(store: &Arc<PurgeStore>, roster: &Roster) {
     while due.changed().await.is_ok() {
         let Silent { cutoff, processes, tags } = due.borrow_and_update().clone();
         let is_everything = tags.contains(&Tag::EVERYTHING);
-        let (tags, kind) =
-            if is_everything { (vec![Tag::EVERYTHING], WriteKind::Removed) } else { (tags, WriteKind::Expired) };
+        let tags = if is_everything { vec![Tag::EVERYTHING] } else { tags };
+        // The responses of a layer only expire. The values of a group are removed, as its writes would have done.
+        let (removed, expired): (Vec<_>, Vec<_>) = tags.into_iter().partition(|tag| is_everything || tag.is_implied());
 
         let mut backoff = Backoff::STORE;
-        while store.purge(&tags, kind).await.is_err() {
-            sleep(backoff.jittered()).await;
+        for (tags, kind) in [(removed, WriteKind::Removed), (expired, WriteKind::Expired)] {
+            while !tags.is_empty() && store.purge(&tags, kind).await.is_err() {
+                sleep(backoff.jittered()).await;
+            }
         }
         roster.purged_up_to.store(cutoff, Ordering::Relaxed);
         count_purge(if is_everything { "all" } else { "tag" });

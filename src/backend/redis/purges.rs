@@ -20,10 +20,14 @@ use super::{
 };
 use crate::{
     backend::{
-        Found, Provenance, PurgeNumber, Subject, Tag, Tags, Use, Validity, WriteKind, patient_timeout,
+        Found, Provenance, PurgeNumber, Subject, Tag, Use, Validity, WriteKind, patient_timeout,
         write_log::{AcknowledgedWrite, WINDOW},
     },
-    protocol::purges::{PurgeList, PurgeUpdate},
+    key::Key,
+    protocol::{
+        purges::{PurgeList, PurgeUpdate},
+        writes::MARK_LIFETIME,
+    },
 };
 
 /// An arbitrary tag that no result has.
@@ -55,11 +59,17 @@ impl PurgeStore {
     }
 
     /// Returns the verdict on a record, after fetching the purges that it needs.
-    pub(super) async fn judge(self: &Arc<Self>, found: &Found, arrived: Arrived) -> Result<Validity, Failure> {
-        let judge = || self.local.ledger.judge(Subject::Result(&found.tags, Provenance::Store), Use::Hit);
+    pub(super) async fn judge(
+        self: &Arc<Self>,
+        key: &Key,
+        found: &Found,
+        arrived: Arrived,
+    ) -> Result<Validity, Failure> {
+        let judge = || self.local.ledger.judge(Subject::Result(&found.tags, Provenance::Store, Some(key)), Use::Hit);
         let purges = &self.local.purges;
         if !found.tags.is_tagged() {
             self.copy_purges_for_any_key().await?;
+            self.fetch_in_background(found.tags.last_purge);
             return Ok(judge());
         }
 
@@ -74,8 +84,8 @@ impl PurgeStore {
         }
         if purges.known.read(|list| list.lacks(&found.tags)) {
             let store = Arc::clone(self);
-            let tags = found.tags.clone();
-            in_task(async move { store.fetch_skipped_purges(&tags).await }).await?;
+            let since = found.tags.last_purge;
+            in_task(async move { store.fetch_skipped_purges(since).await }).await?;
         }
         Ok(judge())
     }
@@ -134,7 +144,7 @@ impl PurgeStore {
     }
 
     /// Copies the purges that the first `needed` gaps may have hidden, or skips them if they are more than a page.
-    async fn copy_missing_purges(&self, needed: u64) -> Result<(), Failure> {
+    async fn copy_missing_purges(self: &Arc<Self>, needed: u64) -> Result<(), Failure> {
         let purges = &self.local.purges;
         let _turn = purges.sync_lock.lock().await;
         if purges.needs_page(needed) {
@@ -149,17 +159,33 @@ impl PurgeStore {
             });
             // Other callers wait until now.
             purges.synced_gaps.fetch_max(gaps, Ordering::AcqRel);
+            self.fetch_in_background(PurgeNumber(purges.known.now().before(MARK_LIFETIME).as_micros()));
         }
         Ok(())
     }
 
-    /// Copies the skipped purges that are later than a result.
-    async fn fetch_skipped_purges(&self, tags: &Tags) -> Result<(), Failure> {
+    /// Starts to copy the skipped purges after this one, which may be stamps, marks or implied tags. No caller waits for them.
+    fn fetch_in_background(self: &Arc<Self>, since: PurgeNumber) {
+        let purges = &self.local.purges;
+        if since < purges.last()
+            && purges.known.read(|list| list.lacks_since(since))
+            && !purges.is_fetching.swap(true, Ordering::AcqRel)
+        {
+            let store = Arc::clone(self);
+            tokio::spawn(async move {
+                let _ = store.fetch_skipped_purges(since).await;
+                store.local.purges.is_fetching.store(false, Ordering::Release);
+            });
+        }
+    }
+
+    /// Copies the skipped purges after this one.
+    async fn fetch_skipped_purges(&self, since: PurgeNumber) -> Result<(), Failure> {
         let purges = &self.local.purges;
         let _turn = purges.skipped_lock.lock().await;
-        if let Some(until) = purges.known.read(|list| list.lacks(tags).then(|| list.skipped())) {
-            self.copy_purges_since(tags.last_purge).await?;
-            purges.known.change(|list| list.has_fetched(tags.last_purge, until));
+        if let Some(until) = purges.known.read(|list| list.lacks_since(since).then(|| list.skipped())) {
+            self.copy_purges_since(since).await?;
+            purges.known.change(|list| list.has_fetched(since, until));
         }
         Ok(())
     }
@@ -216,6 +242,13 @@ impl PurgeStore {
             }
         }
         // Messages of earlier purges may be on their way.
+        self.copy_purges().await
+    }
+
+    pub(super) async fn write_marks(self: &Arc<Self>, entries: &[Tag], obsolete: &[Tag]) -> Result<(), Failure> {
+        let obsolete = obsolete.iter().map(|entry| [&entry.0.to_be_bytes()[..], b"-"].concat());
+        let requests: Vec<_> = obsolete.chain(entries.iter().map(|entry| entry.0.to_be_bytes().into())).collect();
+        self.send_purge(&requests).await?;
         self.copy_purges().await
     }
 
@@ -286,7 +319,7 @@ fn arguments(tag: Tag, kind: WriteKind) -> Vec<Vec<u8>> {
         WriteKind::Removed | WriteKind::Accepted => {
             return tag.entries(kind).map(|entry| bytes(entry).into()).collect();
         }
-        WriteKind::Expired => WriteKind::Unknown,
+        WriteKind::Expired | WriteKind::UnknownSoftly => WriteKind::Unknown,
         WriteKind::Unknown => WriteKind::Expired,
     };
     vec![[tag, tag.marker(kind), tag.marker(other), tag.marker(WriteKind::Removed)].map(bytes).concat()]

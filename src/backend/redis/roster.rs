@@ -37,6 +37,8 @@ pub(crate) struct Roster {
     tried: watch::Sender<u64>,
     /// When the runtime last began a probe.
     probed: Mutex<Instant>,
+    /// The longest `max_work` of this process's writes, in seconds.
+    max_work: AtomicU64,
     /// The last purge that the store has asked this process for.
     pub(super) due: watch::Sender<Silent>,
     /// The `cutoff` of the last one that it has made.
@@ -70,13 +72,15 @@ impl Roster {
             registration: watch::Sender::default(),
             tried: watch::Sender::default(),
             probed: Mutex::new(created),
+            max_work: AtomicU64::new(0),
             due: watch::Sender::default(),
             purged_up_to: AtomicU64::new(0),
         }
     }
 
     /// Notes the start of a write. If that changes the registration, a probe is sent now.
-    pub(super) fn note_write(&self, tag: Tag) {
+    pub(super) fn note_write(&self, tag: Tag, max_work: Duration) {
+        self.max_work.fetch_max(max_work.as_secs(), Ordering::Relaxed);
         self.registration.send_if_modified(|registration| registration.note_write(tag));
     }
 
@@ -108,9 +112,11 @@ impl Roster {
         RollCall { roster: self, version: registration.version(), command }
     }
 
-    /// Returns a renewal for another thread to send, if the runtime has begun no probe for this long.
+    /// Returns a renewal for another thread to send, if the runtime has begun no probe for this long. A runtime that has been blocked
+    /// for `max_work` is not expected back, and would hold its invalidations for ever.
     pub(super) fn renewal_after(&self, stall: Duration) -> Option<Cmd> {
-        let is_stalled = lock(&self.probed).elapsed() >= stall;
+        let max_work = Duration::from_secs(self.max_work.load(Ordering::Relaxed));
+        let is_stalled = (stall..max_work).contains(&lock(&self.probed).elapsed());
         let registration = self.registration.borrow();
         (is_stalled && !registration.has_left()).then(|| self.command(&registration, false, false))
     }

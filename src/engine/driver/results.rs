@@ -3,13 +3,13 @@
 //! The protocol decides who receives which kind of answer, but knows neither values nor tags. So the last check is here: a caller must not
 //! receive a value that was purged before it arrived.
 
-use std::{mem, sync::Arc};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::action::Answered;
 use crate::{
-    backend::{Fence, Found, Ledger, Lifetimes, Provenance, PurgeNumber, Subject, Use},
+    backend::{Fence, Found, Ledger, Lifetimes, Provenance, Stamp, Subject, Use},
     engine::{
         answer::{Announcement, Answer, Arrival, Delivery, Outdated, SetFreshTime, Source, StoredValue, TagsOf, Work},
         execution::Ended,
@@ -18,6 +18,7 @@ use crate::{
         store_client::StoreReply,
         table::TableFlight,
         waiter::{Joining, Waiter},
+        window::Window,
     },
     key::Key,
     monitor::{CallerSpan, RequestOutcome, WorkTrace},
@@ -43,8 +44,10 @@ pub(in crate::engine) struct Results<T> {
     pub(super) ledger: Arc<Ledger>,
     tags: Arc<TagsOf<T>>,
     set_fresh_time: Option<SetFreshTime<T>>,
-    /// The newest purge that was known when the store first answered a begin. No newer one was acknowledged before this flight existed.
-    first_purges: Option<PurgeNumber>,
+    /// What was known when the store first answered a begin. No newer purge was acknowledged before this flight existed.
+    first_reply: Option<Stamp>,
+    /// The flight that is led or followed.
+    running: Option<Fence>,
 }
 
 impl<T: Clone + Send + 'static> Results<T> {
@@ -53,7 +56,17 @@ impl<T: Clone + Send + 'static> Results<T> {
         tags: Arc<TagsOf<T>>,
         set_fresh_time: Option<SetFreshTime<T>>,
     ) -> Self {
-        Self { ended: None, found: None, stale: None, offer: None, ledger, tags, set_fresh_time, first_purges: None }
+        Self {
+            ended: None,
+            found: None,
+            stale: None,
+            offer: None,
+            ledger,
+            tags,
+            set_fresh_time,
+            first_reply: None,
+            running: None,
+        }
     }
 
     /// Returns the results of another flight, which refreshes a value of this flight.
@@ -62,10 +75,11 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     /// Adds the tags of the value to a result.
-    pub(super) fn add_tags(&self, ended: &mut Ended<T>) {
+    pub(super) fn add_tags(&self, ended: &mut Ended<T>, window: &Window) {
         if let Some((value, _)) = &ended.value {
-            let known = mem::replace(&mut ended.tags.tags, (self.tags)(value));
-            ended.tags.tags.extend(known);
+            let mut tags = (self.tags)(value);
+            tags.append(&mut ended.tags.tags);
+            ended.tags = window.tags(tags);
         }
     }
 
@@ -88,20 +102,27 @@ impl<T: Clone + Send + 'static> Results<T> {
     /// Returns the fence of the value from the store, if it should be refreshed before it expires.
     pub(super) fn expiring_fence(&self) -> Option<Fence> {
         let found = self.found.as_ref()?;
-        (found.expires_soon && self.ledger.judge(found.subject(), Use::Hit).is_kept()).then_some(found.fence)
+        (found.expires_soon && self.ledger.judge(found.subject(None), Use::Hit).is_kept()).then_some(found.fence)
     }
 
     /// Keeps the value in a reply. If its request has asked for the purges, the callers up to `asked_for` now know them.
     pub(super) fn note_reply(&mut self, reply: StoreReply<T>, asked_for: Option<CallerId>, flight: &LocalFlight<T>) {
+        if let StoreReply::Begun { begun: Ok(begun), .. } = &reply {
+            self.running = match begun {
+                Begun::Lead { fence, .. } | Begun::Follow { fence, .. } => Some(*fence),
+                _ => None,
+            };
+        }
+        let learned = Stamp { running: self.running, ..self.ledger.stamp() };
         if let Some(last_caller) = asked_for
             && reply.confirms()
         {
-            flight.state().learn_purges(last_caller, self.ledger.stamp().purge, self.first_purges);
+            flight.state().learn_purges(last_caller, learned, self.first_reply);
         }
 
         let StoreReply::Begun { begun, value, .. } = reply else { return };
         if begun.is_ok() {
-            self.first_purges.get_or_insert_with(|| self.ledger.stamp().purge);
+            self.first_reply.get_or_insert(learned);
         }
         match begun {
             Ok(Begun::Hit(_)) => self.found = value.map(Box::new),
@@ -127,8 +148,8 @@ impl<T: Clone + Send + 'static> Results<T> {
     pub(super) fn note_offer(&mut self, head: Found, flight: &TableFlight<T>) {
         let known = self.offer.as_ref().and_then(|known| known.offer());
         let takes = |waiter: &Waiter<T>| {
-            waiter.terms.kind.is_request()
-                && self.may_receive((Subject::Result(&head.tags, Provenance::Store), None), waiter.joining.arrival)
+            let offer = Subject::Result(&head.tags, Provenance::Flight(head.fence), Some(&flight.key));
+            waiter.terms.kind.is_request() && self.may_receive((offer, None), waiter.joining.arrival)
         };
         let is_silent = flight.state().silent_leader == head.fence;
         if is_silent
@@ -148,8 +169,10 @@ impl<T: Clone + Send + 'static> Results<T> {
         let Answered { waiters, answer, announced } = answered;
         for (caller, waiter) in waiters {
             let arrival = self.arrival(&waiter.joining);
-            let is_valid =
-                || self.lasting(answer, announced.as_ref()).is_none_or(|value| self.may_receive(value, arrival));
+            let is_valid = || {
+                self.lasting(&flight.key, answer, announced.as_ref())
+                    .is_none_or(|value| self.may_receive(value, arrival))
+            };
             let is_outrun = waiter.work.is_none() && is_from_other_work(caller, answer);
             // A request has its own channel to its work. The caller of a group is answered when its work, which is detached next, ends.
             if is_outrun && !waiter.terms.kind.is_request() && (self.is_error(answer) || !is_valid()) {
@@ -168,7 +191,7 @@ impl<T: Clone + Send + 'static> Results<T> {
                 None if is_outrun && !is_valid() => Ok(Answer::NotShared),
                 work => {
                     let mut value = self.value_for(caller, work, answer, announced.as_ref());
-                    self.apply_fresh_time(&mut value, answer, &terms.led);
+                    self.apply_fresh_time(&flight.key, &mut value, answer, &terms.led);
                     Ok(value)
                 }
             };
@@ -185,10 +208,10 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     /// Tells a response its fresh time. For the value of a group, it tells the `outer` work that has asked for it.
-    fn apply_fresh_time(&self, answer: &mut Answer<T>, kind: CallerAnswer, outer: &LedKeys) {
+    fn apply_fresh_time(&self, key: &Key, answer: &mut Answer<T>, kind: CallerAnswer, outer: &LedKeys) {
         if let Answer::Value(value, _) = answer
             && (self.set_fresh_time.is_some() || !outer.is_empty())
-            && let Some((result, Some(record))) = self.lasting(kind, None)
+            && let Some((result, Some(record))) = self.lasting(key, kind, None)
         {
             let fresh = self.ledger.fresh_time(result, record);
             match self.set_fresh_time {
@@ -206,11 +229,12 @@ impl<T: Clone + Send + 'static> Results<T> {
     fn arrival(&self, joining: &Joining) -> Arrival {
         let mut arrival = joining.arrival;
         // A caller that rejoins is confirmed by a `begin` from before it joined, so no reply has told it about the purges.
-        if let Some(first) = self.first_purges
+        if let Some(first) = self.first_reply
             && joining.rejoins
             && !arrival.is_complete
         {
-            arrival.stamp.purge = arrival.stamp.purge.max(first);
+            arrival.stamp.purge = arrival.stamp.purge.max(first.purge);
+            arrival.stamp.running = arrival.stamp.running.or(first.running);
         }
         arrival
     }
@@ -272,17 +296,21 @@ impl<T: Clone + Send + 'static> Results<T> {
     }
 
     /// Returns the value of an answer, if it was read or announced some time ago. It can be purged meanwhile.
-    fn lasting<'a>(&'a self, answer: CallerAnswer, announced: Option<&'a Announcement>) -> Option<Lasting<'a>> {
+    fn lasting<'a>(
+        &'a self,
+        key: &'a Key,
+        answer: CallerAnswer,
+        announced: Option<&'a Announcement>,
+    ) -> Option<Lasting<'a>> {
         let record = |since: Instant, lifetimes| RecordInfo { fence: Fence::NONE, age: since.elapsed(), lifetimes };
-        let of_announcement =
-            |announced: &'a Announcement| (Subject::Result(&announced.tags, announced.provenance), None);
+        let of_announcement = |it: &'a Announcement| (Subject::Result(&it.tags, it.provenance, Some(key)), None);
         let of_stored = |stored: &'a StoredValue<T>| {
             let lifetimes = Lifetimes { fresh: stored.fresh, stale: stored.stale, ..Lifetimes::default() };
-            (stored.subject(), Some(record(stored.stored_at, lifetimes)))
+            (stored.subject(Some(key)), Some(record(stored.stored_at, lifetimes)))
         };
         let of_work = |ended: &'a Ended<T>| {
             let record = ended.value.as_ref().map(|(_, lifetimes)| record(ended.at, *lifetimes));
-            (Subject::Result(&ended.tags, ended.provenance), record)
+            (Subject::Result(&ended.tags, ended.provenance, Some(key)), record)
         };
 
         match answer {

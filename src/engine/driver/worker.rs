@@ -332,12 +332,14 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let is_job = kind == CallKind::Job;
         let refreshes = self.refreshes();
         let uncoordinated = lease.and_then(Result::err);
-        let window = Window::new(ledger.stamp(), settle, self.written.clone());
+        let window = Window::new(ledger, &flight.key, settle, self.written.clone());
         let marks = if is_job { None } else { self.outage.as_mut().map(|outage| outage.start(&window)) };
 
         // The work may return the previous value. It is judged after the stamp is taken, so that no purge falls between the two.
         let previous = self.previous.as_ref().map(|old| &old.value);
-        let previous = previous.filter(|old| ledger.judge(old.subject(), Use::InsteadOfError).is_usable()).cloned();
+        let previous = previous
+            .filter(|old| ledger.judge(old.subject(Some(&flight.key)), Use::InsteadOfError).is_usable())
+            .cloned();
         let head = Arc::default();
         let trace = span.work(flight.monitor.name(), || flight.key.digest(), refreshes);
         let started = Instant::now();
@@ -482,7 +484,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         }
 
         // Before the flight learns of the result, because it must not store one that was purged while the work ran.
-        results.add_tags(&mut ended);
+        results.add_tags(&mut ended, &window);
         let full = ended.value.as_ref().map(|(_, lifetimes)| *lifetimes).unwrap_or_default();
         let validity = window.judge(&results.ledger, &ended.tags, &full, started);
         if !validity.is_usable() {

@@ -42,19 +42,13 @@ impl StoredValue<StoredResponse> {
         let declared = self.value.freshness();
         let mut freshness = declared.clone().shortened_to(self.fresh, self.stale);
         let validity = validity(&self);
+        // After a soft purge during the work, the window has begun before the response was stored.
+        let expired_for = validity.expiry().map_or(Duration::ZERO, |(expiry, now)| now.since(expiry.at));
+        let spent = expired_for.saturating_sub(self.stored_at.elapsed());
         freshness.stale_if_error = match usage {
             _ if !validity.is_usable() => return None,
-            _ if validity.stands_in() => declared.stale_if_error.saturating_add(declared.lifetime - freshness.lifetime),
-            // A response that has stood in for an error was stored again with the longer window above, which is only for errors.
             Use::InsteadOfQueue if declared.never_stale => Duration::ZERO,
-            Use::InsteadOfQueue => {
-                let chosen = self.value.directives().stale_if_error.unwrap_or_default();
-                // After a soft purge during the work, the window has begun before the response was stored.
-                let expired_for = validity.expiry().map_or(Duration::ZERO, |(expiry, now)| now.since(expiry.at));
-                let spent = expired_for.saturating_sub(self.stored_at.elapsed());
-                declared.stale_if_error.min(chosen.max(context.config.cache.stale_if_error).saturating_sub(spent))
-            }
-            _ => declared.stale_if_error,
+            _ => declared.stale_if_error.saturating_sub(spent),
         };
         if freshness != *declared {
             self.value = self.value.with_freshness(freshness);
@@ -64,7 +58,7 @@ impl StoredValue<StoredResponse> {
 
     /// Marks the response if a write has touched its record.
     fn marked(mut self, validity: Validity) -> Self {
-        if self.tags.is_provisional() || validity.stands_in() || validity.expiry().is_some() {
+        if self.tags.is_provisional() || validity.expiry().is_some() {
             self.value.set_fresh_time(FreshTime::provisional(self.fresh));
         }
         self

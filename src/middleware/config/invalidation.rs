@@ -43,34 +43,29 @@ use crate::{middleware::strings::Strings, monitor::warn_of_setting};
 /// # Writes of unknown outcome
 ///
 /// The pages of [such a write](crate::docs::invalidation#writes-of-unknown-outcome), or the values of a `Group::write`, expire
-/// immediately and again at doubling intervals, so a commit that is up to a minute late is hidden for at most twice its delay
-/// plus 2 s. Each expiry opens a [settle window](crate::SingleflightLayer::settle) of at least 5 s. The expired pages replace
-/// errors even without `stale_if_error`, but `stale_while_revalidate` serves them only under [`expiring`](Self::expiring).
+/// immediately. For 64 s, a result whose work begins `a` after the failure and takes `e` is then fresh for `a − e`, and for at
+/// least a second. It has no `stale_while_revalidate` window, except under [`expiring`](Self::expiring).
 ///
 /// - A streamed response that breaks off has an unknown outcome too. So does a gRPC status about an oversized message, which a
 ///   gateway reports even if its upstream has committed and has sent too large a reply.
-/// - Any client can cause an unknown outcome. So a replica expires a page immediately at most once a second, and not while more
-///   than five such writes a second reach it. The page then expires within a second instead. A flood thus costs about one
-///   execution per page and second, and ends no running one.
-/// - A write without a response has no `PurgeTags`, so its rule applies, or else it expires everything. Nothing waits for that
-///   expiry, so a request within the next round trip to Redis can miss it.
-/// - `drain` sends one more expiry, and does not wait for the rest. A commit more than 5 s after that can stay hidden for the
-///   TTL, so keep the database's statement timeout below that if you can.
-/// - A backend handle repeats the expiry for 10 000 values, and for 10 000 URIs and tags. Further ones expire only once, within a
-///   second, and the log warns.
+/// - Any client can cause an unknown outcome. A flood of them ends no running execution: later reads wait, and share the next one.
+/// - Nothing waits for the expiry after a client has left, so a request within the next round trip to Redis can miss it.
+/// - A custom backend has no stamps. The process removes the results, and again after 1, 2, 4 and up to 64 s, for its last 4096 failures.
 ///
-/// # Commits in outer middleware
+/// # Open writes
 ///
-/// If a write has an [extension](crate::docs::keys#extensions) that the layer does not know by default, even a declared one,
-/// outer middleware may commit later. The layer then invalidates again when the server takes the response's body. `ConnectInfo`
-/// and client certificates do not count, and [`outgoing`](crate::SingleflightLayer::outgoing) layers are exempt.
+/// A write [is open](crate::docs::invalidation#writes-that-commit-after-their-headers) if its body is unfinished 5 ms after its
+/// head (100 ms with a declared length), or if it has an [extension](crate::docs::keys#extensions) that the layer does not know by
+/// default, even a declared one. `ConnectInfo` and client certificates do not count, nor does any extension on an
+/// [`outgoing`](crate::SingleflightLayer::outgoing) layer. A gRPC write that streams its replies is open from its first message.
 ///
-/// That costs one more round trip, for which the body waits. The head does not, so the next request after a redirect, a 204 or
-/// any other response without a body can be ahead of the invalidation. If the response is dropped before the server takes it, the
-/// outcome is unknown. Middleware that reads the body, as a logger may, is mistaken for the server.
+/// It closes when its body and its response's extensions have both been dropped, so middleware that commits must hold one of them
+/// until then. That costs a second invalidation, two more commands, and one for each second. The outcome becomes unknown if the server
+/// never asks for the body, if the replica is silent for 5 s, or after [`max_work`](crate::Limits::max_work). It is also unknown if
+/// middleware reads the whole body and then holds the head for over 1 ms, because the layer cannot see whether the client has left meanwhile.
 ///
-/// An `IdempotencyLayer` inside this layer finishes its handler without the client, and this layer invalidates again when that
-/// handler ends. A gRPC write that streams its reply invalidates only once, before its status.
+/// Under `expiring` and with a custom backend, no write is open. It invalidates again when the server takes its body, and before that ends.
+/// An `IdempotencyLayer` inside this layer finishes its handler without the client, and this layer invalidates again after it.
 #[derive(Clone)]
 #[must_use]
 pub struct Invalidation {
@@ -159,8 +154,9 @@ impl Invalidation {
     ///   cancels `everything`, so `/products/prices` needs its own rule beside `/products/{id}`.
     /// - A target covers its path with or without a trailing slash. The write's own URI is always invalidated, but you must list its route
     ///   to cover other queries.
-    /// - Parameters are compared as text, so `/items/07` is not `/items/7`. If both paths show the same record, give the target's
-    ///   parameter another name.
+    /// - Parameters are compared without their letter case, a plus sign, leading zeros and a UUID's hyphens. If a record has two
+    ///   names, such as an id and a slug, give the target's parameter another name.
+    /// - A rule does not always narrow an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome).
     /// - A write with `X-HTTP-Method-Override`, `X-HTTP-Method`, `X-Method-Override` or `?_method=` has the rules of both methods, and
     ///   `everything` applies unless both have a rule. The layer cannot see `_method` in a form's body, so omit the method for such a route.
     /// - The log names a target that has matched no read, at the first write after 20 requests that were no hits, or after a minute.

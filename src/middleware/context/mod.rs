@@ -42,7 +42,7 @@ use super::{
 use crate::{
     backend::AnyBackend,
     codec::Codec,
-    engine::{Budget, Engine, ExecutionLimit, name_permit, release_permit},
+    engine::{Budget, Engine, ExecutionLimit, Recent, name_permit, release_permit},
     key::Key,
     monitor::Monitor,
     semantics::freshness::Freshness,
@@ -77,6 +77,8 @@ pub(crate) struct LayersState {
     pub(crate) layers: std::sync::Mutex<Vec<std::sync::Weak<Context>>>,
     variants: Variants,
     pub(crate) refusals: Refusals,
+    /// Whether each route that writes has returned `PurgeTags`, by its hash.
+    pub(crate) returns_tags: Recent<u64, bool>,
     #[cfg(feature = "admin")]
     pub(crate) known_variants: KnownVariants,
     /// The memory and the disk space of bodies.

@@ -1,4 +1,4 @@
-//! Names the writes that empty the cache most often.
+//! Names the writes that cost the cache most hits.
 
 use std::sync::Mutex;
 
@@ -37,4 +37,25 @@ impl BroadWrites {
             );
         }
     }
+}
+
+/// Only warns of a route with `PurgeTags`, whose author expects a write to reach few pages.
+pub(super) fn name_failure(layer: InspectedLayer<'_>, write: &str, returns_tags: bool) {
+    let message = format_args!(
+        "a {write:?} with an unknown outcome has expired all responses of the layer {layer:?}, which are cached only briefly for a \
+         minute: to reach fewer pages, wrap its commit in `Handle::write_tags`, and give its route a rule without targets"
+    );
+    if returns_tags {
+        log_due!(WARN ONCE, layer.warnings, "broad failure with tags", write; "{message}");
+    } else {
+        log_due!(INFO ONCE, layer.warnings, "broad failure", write; "{message}");
+    }
+}
+
+pub(super) fn name_long_write(layer: InspectedLayer<'_>, route: &str) {
+    log_due!(
+        WARN ONCE, layer.warnings, "long write", route;
+        "the response to a write to {route:?} has outlasted `max_work`, so the layer {layer:?} caches its pages again, and they can miss \
+         a commit until it ends: if the route changes no page, give it a rule without targets; otherwise raise `max_work`"
+    );
 }

@@ -180,6 +180,16 @@ impl<'a> Diagnostics<'a> {
         tags::inspect_tags(layer, &response.headers, CACHE_GROUP_INVALIDATION, "PurgeTags");
     }
 
+    /// A write of unknown outcome has expired all responses. Its route may be one that `returns_tags` when it succeeds.
+    pub(crate) fn on_broad_failure(self, head: &Parts, returns_tags: bool) {
+        broad_writes::name_failure(self.layer, &write_name(self.layer.config, head), returns_tags);
+    }
+
+    /// A write has been open for `max_work`.
+    pub(crate) fn on_long_write(self, route: &KeptRoute) {
+        broad_writes::name_long_write(self.layer, &route.name());
+    }
+
     /// The client is about to receive a response. A local hit and a plain bypass are too cheap to pay for a check of their tags.
     #[inline]
     pub(crate) fn on_response(self, seen: &Observation, head: &response::Parts, is_cheap: bool) {

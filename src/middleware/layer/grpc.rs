@@ -199,9 +199,9 @@ impl GrpcSingleflightLayer {
     /// failed has an [unknown outcome](crate::docs::invalidation#writes-of-unknown-outcome). The layer logs a warning
     /// if a call shows that a path is probably misspelt.
     ///
-    /// The call's [`PurgeTags`](crate::PurgeTags) apply in addition. The rule takes the place of [`writes`](Self::writes), even after an
-    /// unknown outcome, so `reads` must be complete. With the first rule, other methods are no longer writes by default, so name them too.
-    /// Default: no rules.
+    /// The call's [`PurgeTags`](crate::PurgeTags) apply in addition. The rule takes the place of [`writes`](Self::writes), so
+    /// `reads` must be complete. An unknown outcome still expires all replies until the method has succeeded on this replica, and always
+    /// if it returns tags. With the first rule, other methods are no longer writes by default, so name them too. Default: no rules.
     ///
     /// ```
     /// # use tower_singleflight::{GrpcSingleflightLayer, backend::Memory};

@@ -6,7 +6,7 @@ use http::{Method, Request, Uri, Version};
 
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Write, WriteKind},
-    engine::Mode,
+    engine::{Changed, Commit, Mode},
     middleware::{
         config::family::WrittenKeys, context::Context, request::target::to_origin_form,
         response::semantics::ResponseSemantics,
@@ -22,8 +22,8 @@ use crate::{
 /// methods, it also needs the same layer name, rules and key settings. Call the backend's `drain` before the job exits, so that
 /// failed invalidations are retried.
 ///
-/// A handler is dropped when its client leaves, so one that uses a handle should put its commit and the call into one spawned
-/// task.
+/// A handler is dropped when its client leaves, so it should wrap its commit in [`write_tags`](Self::write_tags) instead of purging
+/// afterwards.
 #[derive(Clone)]
 pub struct Handle(pub(crate) Arc<Context>, WriteKind);
 
@@ -219,6 +219,47 @@ impl Handle {
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
         self.0.engine.purge(self.0.engine.process_state().tag_case.purge(tags), self.1).await
+    }
+
+    /// Runs a database write and purges these [tags](crate::middleware::SingleflightLayer::tags), with the guarantees of
+    /// [`Group::write_tags`](crate::Group::write_tags): they also hold if the write fails, or if its caller is dropped.
+    ///
+    /// **`future` must include the commit.** Give the handler's route a [rule](crate::Invalidation::route) without targets, so that
+    /// neither its success nor its failure invalidates anything else.
+    ///
+    /// It [costs](crate::Group::write) a hot page a few more executions than a rule. If the process later exits without
+    /// [`drain`](crate::docs::production#graceful-shutdown), another replica purges the whole cache once.
+    ///
+    /// ```
+    /// # struct Transaction;
+    /// # impl Transaction { async fn commit(self) -> std::io::Result<()> { Ok(()) } }
+    /// # async fn example(handle: tower_singleflight::Handle, tx: Transaction) -> std::io::Result<()> {
+    /// handle.write_tags(["product:7"], tx.commit()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Only the error of `future`. If Redis does not answer within its budget, the purge is retried in the background.
+    ///
+    /// # Panics
+    ///
+    /// If `future` panics, or if this is polled outside a tokio runtime.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping this drops `future`, whose outcome is then [unknown](crate::docs::invalidation#writes-of-unknown-outcome).
+    pub fn write_tags<Fut, R, E>(
+        &self,
+        tags: impl IntoIterator<Item: AsRef<str>>,
+        future: Fut,
+    ) -> impl Future<Output = Result<R, E>>
+    where
+        Fut: Future<Output = Result<R, E>>,
+    {
+        let Context { engine, config, .. } = &*self.0;
+        let changed = Changed::Tags(engine.process_state().tag_case.purge(tags).tags().into());
+        engine.commit(Commit { changed, count: 0, kind: self.1, max_work: config.limits.options.max_work }, future)
     }
 
     /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of

@@ -207,7 +207,7 @@ impl HttpCaching {
     /// Use this only if such a response is the same as the one a `GET` would return. It is cached even if another write or an
     /// invalidation happened while the `POST` was running.
     ///
-    /// A [streamed response](crate::docs::invalidation#writes-that-stream-their-response) is not cached. Neither is any in a
+    /// A [streamed response](crate::docs::invalidation#writes-that-commit-after-their-headers) is not cached. Neither is any in a
     /// [public](crate::SingleflightLayer::public) layer, because the handler of a write sees the user.
     pub fn cache_post(self, cache_post: bool) -> Self {
         Self { caches_post: cache_post, ..self }

@@ -99,10 +99,6 @@ impl StoredResponse {
         self.head.is_foreign
     }
 
-    pub(crate) fn directives(&self) -> ResponseDirectives {
-        ResponseDirectives::of(&self.head.headers, &self.head.targeted_headers)
-    }
-
     pub(crate) fn with_tags(mut self, tags: Vec<Tag>) -> Self {
         if *self.tags() != *tags {
             Arc::make_mut(&mut self.head).tags = tags;

@@ -5,12 +5,15 @@ use std::sync::Arc;
 use tokio::runtime::Handle as Runtime;
 
 use crate::{
-    backend::{Purge, Tag, Write, WriteKind},
-    engine::{Doubted, PurgeStatus},
-    middleware::{config::family::WrittenKeys, context::Context},
+    backend::{Implying, Purge, Tag, WriteKind},
+    engine::Changed,
+    middleware::{config::family::WrittenKeys, context::Context, request::grpc_key::root_of_calls},
     monitor::invalidation,
     semantics::write_outcome::WriteOutcome,
 };
+
+/// A write with more tags is open for its whole layer instead, because their marks are sent each second.
+const MAX_OPEN_TAGS: usize = 100;
 
 /// What a write may have changed.
 ///
@@ -44,7 +47,10 @@ impl Affected {
                 true
             }
             WriteOutcome::Refused | WriteOutcome::DryRun => false,
-            WriteOutcome::Unknown => self.doubt(&Runtime::current()).await.is_some(),
+            WriteOutcome::Unknown => {
+                self.doubt().await;
+                !self.tags.is_empty() || !self.keys.is_empty()
+            }
         }
     }
 
@@ -57,18 +63,42 @@ impl Affected {
 
     /// Starts the invalidations for a write that was dropped, or has panicked.
     pub(super) fn abandon(&self) {
-        if let Ok(runtime) = Runtime::try_current() {
-            drop(self.doubt(&runtime));
+        if Runtime::try_current().is_ok() {
+            drop(self.doubt());
         }
     }
 
-    async fn remove(&self) -> bool {
-        let start = |(key, settle)| {
-            let write = Write { kind: self.kind, settle };
-            let engine = Arc::clone(&self.context.engine);
-            self.context.engine.tasks().spawn(async move { engine.write_within_budget(&key, write).await })
+    /// Returns whether the write can be [open](super::open). Under `expiring`, no reader must wait for it.
+    pub(super) fn can_open(&self) -> bool {
+        let config = &self.context.config;
+        config.has_builtin_backend && !config.invalidation.expires && !(self.tags.is_empty() && self.keys.is_empty())
+    }
+
+    /// Returns tags that cover what this outcome invalidates.
+    pub(super) fn tags_to_open(&self, outcome: WriteOutcome) -> Vec<Tag> {
+        let tags: Vec<_> = match self.tag_of_everything() {
+            _ if outcome == WriteOutcome::Refused => self.named.clone(),
+            Some(everything) => vec![everything],
+            None => self.tags.iter().copied().chain(self.keys.iter().map(|(key, _)| key.implied_tags().key)).collect(),
         };
-        let tasks: Vec<_> = self.keys.iter().cloned().map(start).collect();
+        if tags.len() <= MAX_OPEN_TAGS && !self.has_unreadable_tags {
+            return tags;
+        }
+        let keys = &self.context.config.keys;
+        let root = if self.context.config.is_grpc() { root_of_calls(&keys.layer) } else { keys.root() };
+        vec![root.implied_tags().family]
+    }
+
+    /// Returns the tag of all responses, if the write has it.
+    fn tag_of_everything(&self) -> Option<Tag> {
+        self.context.config.tag_of_everything().filter(|tag| self.tags.contains(tag))
+    }
+
+    async fn remove(&self) -> bool {
+        let engine = &self.context.engine;
+        // Each waits in a task, so that their budgets run concurrently.
+        let start = |key| engine.tasks().spawn(engine.write_all(&key, self.kind, true));
+        let tasks: Vec<_> = self.changed_keys().map(start).collect();
 
         let has_changes = self.has_unreadable_tags || !self.tags.is_empty() || !tasks.is_empty();
         if self.has_unreadable_tags {
@@ -85,47 +115,20 @@ impl Affected {
 
     async fn purge(&self, purge: Purge) {
         let kind = if purge == Purge::All { WriteKind::Removed } else { self.kind };
-        let status = self.context.engine.purge_within_budget(purge, kind).await;
-        if status == PurgeStatus::Unsupported {
+        if !self.context.engine.purge_within_budget(purge, kind).await {
             self.context.diagnostics().on_unpurged();
         }
     }
 
-    fn doubt(&self, runtime: &Runtime) -> impl Future<Output = Option<bool>> + use<> {
-        let Context { config, engine, .. } = &*self.context;
-        let is_soft = config.invalidation.expires;
+    fn changed_keys(&self) -> impl Iterator<Item = Changed> {
+        self.keys.iter().map(|(key, settle)| Changed::Keys([key.clone()].into(), *settle))
+    }
+
+    fn doubt(&self) -> impl Future<Output = bool> + use<> {
         invalidation("unknown_outcome");
-
-        let mut doubted: Vec<_> = self.tags.iter().copied().map(Doubted::Tag).collect();
-        if config.tag_of_everything().is_some_and(|tag| self.tags.contains(&tag)) && engine.has_windows() && !is_soft {
-            // Clients can invent URIs, and the tag covers them all. Only a replica that does not tag its responses needs the keys.
-            let _entered = runtime.enter();
-            for (key, settle) in &self.keys {
-                drop(engine.write(key, Write { kind: WriteKind::Unknown, settle: *settle }));
-            }
-        } else {
-            doubted.extend(self.keys.iter().map(|(key, settle)| Doubted::Key(key.clone(), *settle)));
-        }
-        engine.expect_late_commit(doubted, is_soft, runtime)
-    }
-}
-
-/// A write whose response has arrived, but that may still commit. If it is dropped, its outcome is unknown.
-pub(super) struct Unsettled(Option<Arc<Affected>>);
-
-impl Unsettled {
-    pub(super) fn new(affected: &Arc<Affected>) -> Self {
-        Self(Some(Arc::clone(affected)))
-    }
-
-    /// Ends the watch, because the caller takes care of the write.
-    pub(super) fn take(mut self) -> Arc<Affected> {
-        self.0.take().expect("only this method and the drop take it")
-    }
-}
-
-impl Drop for Unsettled {
-    fn drop(&mut self) {
-        self.0.take().inspect(|affected| affected.abandon());
+        let changes = self.changed_keys().chain([Changed::Tags(self.tags[..].into())]).collect();
+        // Clients can invent URIs, and their stamps would fill the list of purges.
+        let tags_cover_keys = self.tag_of_everything().is_some();
+        self.context.engine.doubt(changes, tags_cover_keys, self.kind)
     }
 }

@@ -1,20 +1,9 @@
 //! Invalidates after a gRPC write, before its client receives the status in the trailers.
 
-use std::sync::Arc;
+use super::{affected::Affected, ending::End};
+use crate::semantics::write_outcome::WriteOutcome;
 
-use super::{
-    affected::Affected,
-    ending::{End, ReadAhead},
-};
-use crate::{middleware::body::frames::AnyBody, semantics::write_outcome::WriteOutcome};
-
-/// Returns a body that purges the targets of its call before it ends.
-pub(super) fn purge_before_status(body: AnyBody, affected: Affected) -> AnyBody {
-    let context = Arc::clone(&affected.context);
-    ReadAhead::new(body, None).ending_with(&context, async move |end| conclude(&affected, end).await)
-}
-
-async fn conclude(affected: &Affected, end: End) {
+pub(super) async fn conclude(affected: &Affected, end: End) {
     let (outcome, has_replied) = match end {
         End::Complete { has_data, trailers } => {
             (trailers.as_ref().and_then(WriteOutcome::of_call).unwrap_or(WriteOutcome::Succeeded), has_data)

@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
-    affected::{Affected, Unsettled},
-    call::purge_before_status,
+    affected::Affected,
     ending::ReadAhead,
-    outer_commit::AfterOuterCommit,
+    held_end::HeldEnd,
+    open::{KeepOpen, KeptOpen},
     posted::store_posted,
     target::Target,
 };
@@ -29,7 +29,6 @@ use crate::{
     middleware::{
         body::{
             frames::AnyBody,
-            gate::Gated,
             recorder::Recorded,
             reply_body::{Reply, ReplyBody},
         },
@@ -114,7 +113,7 @@ pub(crate) async fn change(
     };
 
     if !is_foreign_call && context.config.invalidation.is_enabled {
-        context.engine.note_write(context.config.tag_of_everything());
+        context.engine.note_write(context.config.tag_of_everything(), context.config.limits.options.max_work);
     }
 
     let started = Instant::now();
@@ -141,7 +140,6 @@ pub(crate) async fn change(
     if let Some(is_rejection) = is_rejection
         && outcome == WriteOutcome::Succeeded
         && !is_stream(&head.headers)
-        && !is_gated(&head)
     {
         (body, outcome) = Box::pin(read_outcome(&context, is_rejection, &head, body)).await;
     }
@@ -173,14 +171,31 @@ async fn read_outcome(
     (body.boxed_unsync(), if is_rejected { WriteOutcome::DryRun } else { WriteOutcome::Succeeded })
 }
 
-async fn after_call(target: &Target, outcome: WriteOutcome, head: response::Parts, body: AnyBody) -> Reply {
+async fn after_call(target: &Target, outcome: WriteOutcome, mut head: response::Parts, body: AnyBody) -> Reply {
     let status = WriteOutcome::of_call(&head.headers);
-    if outcome == WriteOutcome::Succeeded && status.is_none() && (is_gated(&head) || !body.is_end_stream()) {
-        let body = purge_before_status(body, target.affected(outcome, Some(&head)));
-        return Response::from_parts(head, ReplyBody::untouched(body));
+    if outcome != WriteOutcome::Succeeded || status.is_some() || body.is_end_stream() {
+        // No trailers will follow.
+        let outcome = status.filter(|_| outcome == WriteOutcome::Succeeded).unwrap_or(outcome);
+        return invalidate(target, outcome, head, body).await;
     }
-    // No trailers will follow.
-    invalidate(target, status.filter(|_| outcome == WriteOutcome::Succeeded).unwrap_or(outcome), head, body).await
+
+    let affected = Arc::new(target.affected(outcome, Some(&head)));
+    let mut body = HeldEnd::new(ReadAhead::new(body, None), &affected, None);
+    if affected.can_open() {
+        let opening = KeepOpen::new(Arc::clone(&affected), outcome, target.route());
+        let opening = async move {
+            let open = opening.await;
+            affected.wait_for_near_caches(true).await;
+            open
+        };
+        if may_commit_outside(target) {
+            keep_open(opening.await, &mut head, &mut body);
+        } else {
+            // Most calls have one message, which waits for the invalidation. Only a stream can report a commit earlier.
+            body.first = Some(Box::pin(async { Some(opening.await) }));
+        }
+    }
+    Response::from_parts(head, ReplyBody::untouched(body.boxed_unsync()))
 }
 
 /// With `posted`, the response may be stored for later `GET` requests.
@@ -204,15 +219,16 @@ async fn after_request(
 
     // An inner layer has decided about the response by its own settings.
     let posted = posted.filter(|_| head.extensions.get::<Outcome>().is_none());
-    let mut posted = posted.and_then(|posted| Some((target.equivalent_get(head.status, &head.headers)?, posted)));
+    let posted = posted.and_then(|posted| Some((target.equivalent_get(head.status, &head.headers)?, posted)));
     let affected = Arc::new(target.affected(outcome, Some(&head)));
     if !body.is_end_stream() {
-        let unsettled = Unsettled::new(&affected);
-        let mut ahead = ReadAhead::new(body, length_of(&head));
-        ahead.read_for(if posted.is_some() || ahead.has_length() { LONG_WAIT } else { BRIEF_WAIT }).await;
-        // The end of a streamed body invalidates its own URI again.
-        posted.take_if(|_| !ahead.is_complete());
-        body = ahead.invalidating_unless_complete(&unsettled.take());
+        // If the client leaves meanwhile, this body reports an unknown outcome.
+        let mut held = HeldEnd::new(ReadAhead::new(body, length_of(&head)), &affected, Some(outcome));
+        held.body.read_for(if posted.is_some() || held.body.has_length() { LONG_WAIT } else { BRIEF_WAIT }).await;
+        if !held.body.is_complete() {
+            return open(target, &affected, outcome, head, held).await;
+        }
+        body = held.release().boxed_unsync();
     }
 
     let has_changes = affected.invalidate(outcome).await;
@@ -226,26 +242,53 @@ async fn after_request(
     response
 }
 
-/// Invalidates without reading the body, and again when the server takes it if outer middleware may commit until then.
-async fn invalidate(target: &Target, outcome: WriteOutcome, head: response::Parts, mut body: AnyBody) -> Reply {
+/// Invalidates without waiting for the body.
+async fn invalidate(target: &Target, outcome: WriteOutcome, head: response::Parts, body: AnyBody) -> Reply {
     if target.may_have_changed(outcome, &head) {
         let affected = Arc::new(target.affected(outcome, Some(&head)));
-        // The schedule of an unknown outcome covers any later commit.
+        // The stamp of an unknown outcome covers any later commit.
         if outcome != WriteOutcome::Unknown && may_commit_outside(target) {
-            body = AfterOuterCommit::new(body, length_of(&head), &affected, outcome).boxed_unsync();
+            let mut body = ReadAhead::new(body, length_of(&head));
+            body.read_if_produced();
+            return open(target, &affected, outcome, head, HeldEnd::new(body, &affected, Some(outcome))).await;
         }
         affected.settle(outcome).await;
     }
     Response::from_parts(head, ReplyBody::untouched(body))
 }
 
+/// Invalidates and opens a write that may commit after its head.
+async fn open(
+    target: &Target,
+    affected: &Arc<Affected>,
+    outcome: WriteOutcome,
+    mut head: response::Parts,
+    mut body: HeldEnd,
+) -> Reply {
+    let opening = async {
+        if affected.can_open() {
+            keep_open(KeepOpen::new(Arc::clone(affected), outcome, target.route()).await, &mut head, &mut body);
+        } else if may_commit_outside(target) {
+            let affected = Arc::clone(affected);
+            body.first = Some(Box::pin(async move {
+                affected.settle(outcome).await;
+                None
+            }));
+        }
+    };
+    let (has_changes, ()) = tokio::join!(biased; affected.invalidate(outcome), opening);
+    affected.wait_for_near_caches(has_changes).await;
+    Response::from_parts(head, ReplyBody::untouched(body.boxed_unsync()))
+}
+
+fn keep_open(open: Arc<KeepOpen>, head: &mut response::Parts, body: &mut HeldEnd) {
+    head.extensions.get_or_insert_default::<KeptOpen>().0.push(Arc::clone(&open));
+    body.open = Some(open);
+}
+
 /// A client's middleware cannot commit for the upstream.
 fn may_commit_outside(target: &Target) -> bool {
     !target.context.config.keys.is_outgoing && may_hold_transaction(&target.head.extensions)
-}
-
-fn is_gated(head: &response::Parts) -> bool {
-    head.extensions.get::<Gated>().is_some()
 }
 
 fn length_of(head: &response::Parts) -> Option<u64> {

@@ -4,8 +4,11 @@ mod affected;
 mod call;
 pub(super) mod change;
 mod ending;
-mod outer_commit;
+mod held_end;
+#[expect(clippy::disallowed_methods, reason = "measures for how long a write is open")]
+mod open;
 #[cfg(feature = "idempotency")]
 pub(super) mod outliving;
 mod posted;
+mod reach;
 mod target;

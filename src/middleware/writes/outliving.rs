@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use http::{Extensions, response};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::target::Target;
 use crate::semantics::write_outcome::WriteOutcome;
@@ -14,6 +15,11 @@ pub(crate) struct OuterWrites(Vec<Arc<Target>>);
 impl OuterWrites {
     pub(super) fn add(extensions: &mut Extensions, target: &Arc<Target>) {
         extensions.get_or_insert_default::<Self>().0.push(Arc::clone(target));
+    }
+
+    /// Returns tokens that keep this process registered as a writer until the invalidation.
+    pub(crate) fn attach(&self) -> Vec<TaskTrackerToken> {
+        self.0.iter().map(|target| target.context.engine.attach_write()).collect()
     }
 
     /// Invalidates after a response that will not pass these layers, or after an error or a panic.

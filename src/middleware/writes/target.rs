@@ -13,7 +13,7 @@ use http::{
     uri::Scheme,
 };
 
-use super::affected::Affected;
+use super::{affected::Affected, reach};
 use crate::{
     backend::{Tag, WriteKind},
     key::Key,
@@ -29,6 +29,7 @@ use crate::{
             effect::Effect,
             grpc_key::root_of_calls,
             methods::possible_methods,
+            route_name::KeptRoute,
             target::{is_from_client, original, set_uri, to_origin_form},
         },
         route::{self, Route},
@@ -49,6 +50,10 @@ pub(super) struct Target {
 }
 
 impl Target {
+    pub(super) fn route(&self) -> KeptRoute {
+        KeptRoute::of(&self.head, self.context.config.semantics)
+    }
+
     /// Returns whether a response leaves anything to invalidate. Refusals are frequent, and are spared the search.
     pub(super) fn may_have_changed(&self, outcome: WriteOutcome, response: &response::Parts) -> bool {
         match outcome {
@@ -69,6 +74,11 @@ impl Target {
         // The handler's own list counts as a rule.
         context.position().note_route(head);
         let mut tags = context.config.tags_of_write(head, listed.is_some()).unwrap_or_default();
+        if outcome == WriteOutcome::Unknown && listed.is_none() {
+            reach::widen(context, head, &mut tags);
+        } else {
+            reach::note_response(context, head, listed);
+        }
         let named = listed.map(|listed| self.named_tags(listed)).unwrap_or_default();
         tags.extend(&named);
 

@@ -9,12 +9,12 @@ use crate::protocol::{
 
 pub(super) type Instant = time::Instant<time::Store>;
 
-/// The window of an accepted write, and of one of unknown outcome, unless `settle` is longer.
+/// The window of an accepted write, and of one of unknown outcome, unless `settle` is longer. It is also the pause that ends a
+/// [series](Writes::continues_series), for which `write.lua` has the same value.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(5);
 
-/// The time for which results stay fresh after a write of unknown outcome. Any client can cause one, so this bounds what it costs.
-/// `write.lua` has the same value.
-pub const GRACE: Duration = Duration::from_secs(1);
+/// The shortest fresh time that a write of unknown outcome leaves to later results.
+pub(super) const MIN_FRESH: Duration = Duration::from_secs(1);
 
 /// Added to the fresh time of a provisional result. With less, the first executions after a write would follow each other too closely.
 const MARGIN: Duration = Duration::from_millis(200);
@@ -31,8 +31,10 @@ pub enum WriteKind {
     Accepted = 2,
     /// Ends their fresh time.
     Expired = 3,
-    /// Ends their stale window, and after [`GRACE`] their fresh time. It may have changed nothing.
+    /// Ends their fresh time and their stale window. It may have changed nothing, or commit later.
     Unknown = 4,
+    /// The same for a writer that permits stale results. The store notes it as `Expired`.
+    UnknownSoftly = 5,
 }
 
 /// What the writes that do not remove a result have done to it.
@@ -40,7 +42,7 @@ pub enum WriteKind {
 pub struct Expiry {
     /// The end of its fresh time.
     pub at: Instant,
-    /// Whether it may still be served while it is refreshed. It replaces errors in any case.
+    /// Whether it may still be served while it is refreshed. `stale_if_error` applies in any case.
     pub keeps_stale: bool,
 }
 
@@ -52,10 +54,10 @@ impl Expiry {
 }
 
 impl WriteKind {
-    /// All kinds, in the order of their numbers.
+    /// The kinds that a store notes, in the order of their numbers.
     pub const ALL: [Self; 4] = [Self::Removed, Self::Accepted, Self::Expired, Self::Unknown];
 
-    /// The kinds that keep the older results.
+    /// Those of them that keep the older results.
     pub const EXPIRING: [Self; 2] = [Self::Expired, Self::Unknown];
 
     /// Returns whether no caller may receive the older results any longer.
@@ -63,13 +65,24 @@ impl WriteKind {
         matches!(self, Self::Removed | Self::Accepted)
     }
 
+    /// Returns whether the outcome is unknown, which any client can cause.
+    pub fn is_unknown(self) -> bool {
+        matches!(self, Self::Unknown | Self::UnknownSoftly)
+    }
+
+    /// Returns the kind for the same writer while its outcome is unknown.
+    pub(crate) fn unknown(self) -> Self {
+        if self.noted() == Self::Expired { Self::UnknownSoftly } else { Self::Unknown }
+    }
+
+    /// Returns the kind that a store notes for it.
+    pub(crate) fn noted(self) -> Self {
+        if self == Self::UnknownSoftly { Self::Expired } else { self }
+    }
+
     /// Returns how the older results expire after a write `at` this time, unless it removes them.
     pub fn expiry(self, at: Instant) -> Option<Expiry> {
-        match self {
-            Self::Removed | Self::Accepted => None,
-            Self::Expired => Some(Expiry { at, keeps_stale: true }),
-            Self::Unknown => Some(Expiry { at: at.after(GRACE), keeps_stale: false }),
-        }
+        (!self.removes()).then_some(Expiry { at, keeps_stale: self != Self::Unknown })
     }
 }
 
@@ -89,7 +102,7 @@ impl Write {
     /// Returns the time for which later results are provisional.
     pub fn window(self) -> Duration {
         match self.kind {
-            WriteKind::Removed | WriteKind::Expired => self.settle,
+            WriteKind::Removed | WriteKind::Expired | WriteKind::UnknownSoftly => self.settle,
             WriteKind::Accepted | WriteKind::Unknown => self.settle.max(DEFAULT_WINDOW),
         }
     }
@@ -109,8 +122,8 @@ impl Default for Writes {
 }
 
 impl Writes {
-    pub(super) fn last(&self, kind: WriteKind) -> Option<Instant> {
-        Some(self.last[kind as usize - 1]).filter(|at| *at > Instant::ZERO)
+    pub(in crate::protocol) fn last(&self, kind: WriteKind) -> Option<Instant> {
+        Some(self.last[kind.noted() as usize - 1]).filter(|at| *at > Instant::ZERO)
     }
 
     /// Returns the time of the last write of any kind.
@@ -118,16 +131,16 @@ impl Writes {
         self.last.into_iter().fold(Instant::ZERO, Instant::max)
     }
 
-    /// Adds a write. Returns whether it affects the results from before it.
-    ///
-    /// Writes of unknown outcome form a *series* while they are less than [`GRACE`] apart.
-    /// A write that continues a series does not: the results from before the series expire already, and the later ones are fresh for
-    /// [`GRACE`] only. So failing writes neither postpone an expiry, nor end one flight after the other.
-    pub fn note(&mut self, kind: WriteKind, at: Instant) -> bool {
-        let continues = kind == WriteKind::Unknown && self.last(kind).is_some_and(|last| at.since(last) < GRACE);
-        let last = &mut self.last[kind as usize - 1];
+    /// Returns whether a write to a key continues a *series* of unknown outcomes. It then only keeps the window open, because a flood
+    /// would otherwise end one flight after the other, and their executions would pile up. The key's tag expires its results instead.
+    pub fn continues_series(&self, kind: WriteKind, at: Instant) -> bool {
+        kind.is_unknown() && self.last(kind).is_some_and(|last| at.since(last) < DEFAULT_WINDOW)
+    }
+
+    /// Adds a write.
+    pub fn note(&mut self, kind: WriteKind, at: Instant) {
+        let last = &mut self.last[kind.noted() as usize - 1];
         *last = at.max(*last);
-        !continues
     }
 
     /// Adds the windows of another key or tag.
@@ -135,16 +148,6 @@ impl Writes {
         for (last, other) in self.last.iter_mut().zip(other.last) {
             *last = other.max(*last);
         }
-    }
-
-    /// Returns the worst that can have become of the writes `known_at` a lease, when its work has `began` after a queue.
-    ///
-    /// Any other write would have ended the flight, but a series of failing writes may have continued meanwhile.
-    pub(in crate::protocol) fn continued(mut self, known_at: Instant, began: Instant) -> Self {
-        if let Some(last) = self.last(WriteKind::Unknown).filter(|last| known_at.since(*last) < GRACE) {
-            self.note(WriteKind::Unknown, last.after(began.since(known_at)));
-        }
-        self
     }
 
     /// Returns the writes in whose window work `began`, each with its age at that time.
@@ -158,27 +161,30 @@ impl Writes {
         self.open(began, settle).map(|(_, age)| age).min()
     }
 
-    /// Returns the lifetimes of a result whose work `began` then. It is kept as long as before, so that it can replace an error.
+    /// Returns the lifetimes of a result whose work `began` then.
     pub(in crate::protocol) fn limit(&self, began: Instant, settle: Duration, lifetimes: Lifetimes) -> Lifetimes {
         self.open(began, settle).fold(lifetimes, |lifetimes, (kind, age)| {
-            let fresh = if kind == WriteKind::Unknown { age.max(GRACE) } else { age.saturating_add(MARGIN) };
+            let fresh = if kind == WriteKind::Unknown { age.max(MIN_FRESH) } else { age.saturating_add(MARGIN) };
             // An expiry promises that no caller waits.
-            let stale = if kind == WriteKind::Expired { lifetimes.stale } else { Duration::ZERO };
-            // Without a TTL, the stale window is all the time in which the result is returned. A further failure of the series could not
-            // end that window, so the result then only replaces errors.
-            let returned = if kind == WriteKind::Unknown { SHORTEST } else { fresh };
-            let stale = if lifetimes.fresh.is_zero() { stale.max(lifetimes.stale.min(returned)) } else { stale };
-            Lifetimes { fresh: lifetimes.fresh.min(fresh), stale, keep: lifetimes.total() }
+            provisional(lifetimes, fresh, kind == WriteKind::Expired)
         })
     }
 }
 
+/// Returns the lifetimes of a result that is `fresh` for this long at most. It is kept as long as before, for `stale_if_error`.
+pub(super) fn provisional(lifetimes: Lifetimes, fresh: Duration, keeps_stale: bool) -> Lifetimes {
+    // Without a TTL, the stale window is all the time in which the result is returned.
+    let stale = if lifetimes.fresh.is_zero() { lifetimes.stale.min(fresh) } else { Duration::ZERO };
+    let stale = if keeps_stale { lifetimes.stale } else { stale };
+    Lifetimes { fresh: lifetimes.fresh.min(fresh), stale, keep: lifetimes.total() }
+}
+
 /// Returns the fresh time of a result that is built from a provisional or expired value with this fresh time and age.
 ///
-/// An expired value is being refreshed, however long ago it expired, so the result lasts for [`GRACE`] at most.
+/// An expired value is being refreshed, however long ago it expired, so the result lasts for `MIN_FRESH` at most.
 pub fn derived_fresh_time(fresh: Duration, age: Duration) -> Duration {
     let distance = fresh.abs_diff(age).saturating_add(MARGIN);
-    if age < fresh { distance } else { distance.min(GRACE) }
+    if age < fresh { distance } else { distance.min(MIN_FRESH) }
 }
 
 /// Returns a record as it is `now`, after an expiry. It is kept as long as before.

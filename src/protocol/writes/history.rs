@@ -4,9 +4,9 @@
 //! which is exact. One that began within a span expires when it began, which is too early by the forgotten pause between two expiries.
 //! The pause that is shortest for its age is forgotten first, because a long and recent pause may contain the start of the work for a hot key.
 
-use super::effects::{Expiry, GRACE, Instant, WriteKind, Writes};
+use super::effects::{Expiry, Instant, WriteKind, Writes};
 
-/// The greatest number of spans for each kind of write. `write.lua` has the same value.
+/// The greatest number of spans. `write.lua` has the same value for each kind of write.
 const SPANS: usize = 8;
 
 /// A time that ends with a write, and may contain any number of others.
@@ -21,9 +21,7 @@ struct Span {
 pub struct History {
     writes: Writes,
     /// In the order of time, without overlaps.
-    expired: Vec<Span>,
-    /// The same for writes of unknown outcome, without those that are known to continue a series.
-    unknown: Vec<Span>,
+    spans: Vec<Span>,
 }
 
 impl History {
@@ -34,17 +32,13 @@ impl History {
 
     /// Adds a write at `last`, which others of its kind may have preceded since `first`. Writes may be added twice, and in any order.
     pub fn note(&mut self, kind: WriteKind, first: Instant, last: Instant) {
-        let continues_series = !self.writes.note(kind, last);
-        let spans = match kind {
-            WriteKind::Removed | WriteKind::Accepted => return,
-            WriteKind::Expired => &mut self.expired,
-            WriteKind::Unknown => &mut self.unknown,
-        };
-        if continues_series && spans.last().is_some_and(|series| series.last <= first) {
+        self.writes.note(kind, last);
+        if kind.removes() {
             return;
         }
 
         // Most tags expire once, and a copy holds many of them.
+        let spans = &mut self.spans;
         spans.reserve_exact(1);
         spans.push(Span { first, last });
         spans.sort_unstable();
@@ -62,15 +56,10 @@ impl History {
 
     /// Returns how a result expires whose work `began` then, if a later write expires it.
     pub fn expiry(&self, began: Instant, now: Instant) -> Option<Expiry> {
-        let first_in = |spans: &[Span]| {
-            let later = spans.iter().rev().take_while(|span| began < span.last);
-            later.last().map(|span| span.first.max(began))
-        };
-        // The number of a purge can be ahead of the clock.
-        let expired = first_in(&self.expired).map(|at| at.min(now));
-        let unknown = first_in(&self.unknown).map(|at| at.after(GRACE));
+        let at = self.spans.iter().find(|span| began < span.last)?.first.max(began);
         let keeps_stale = self.writes.last(WriteKind::Unknown).is_none_or(|last| last <= began);
-        unknown.into_iter().chain(expired).min().map(|at| Expiry { at, keeps_stale })
+        // The number of a purge can be ahead of the clock.
+        Some(Expiry { at: at.min(now), keeps_stale })
     }
 }
 

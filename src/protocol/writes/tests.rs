@@ -1,4 +1,4 @@
-//! The bounds of the window, for every lag, execution time and rhythm of failing writes on a grid.
+//! The bounds of the window, for every lag and execution time on a grid.
 
 use proptest::prelude::*;
 
@@ -55,33 +55,6 @@ fn only_accepted_and_unknown_writes_have_a_window_by_default() {
     assert_eq!(Writes::default().limit(Instant::from_micros(1), HOUR, LONG), LONG);
 }
 
-/// Fails if further failing writes postpone an expiry, or make a page run more than about once a second.
-#[test]
-fn failing_writes_expire_a_page_within_a_second_at_any_rate() {
-    for gap in [10, 130, 500, 990, 1000, 1010, 1700, 4000, 6000] {
-        let mut history = History::default();
-        let mut began = Instant::from_micros(1);
-        let mut fresh_until = began.after(HOUR);
-        let mut unseen = None;
-        let mut executions = 0;
-        for tick in (0..30_000).step_by(10) {
-            let now = WRITTEN.after(tick * MS);
-            if tick % gap == 0 {
-                history.note(WriteKind::Unknown, now, now);
-                unseen = unseen.or(Some(now));
-            }
-            if history.expiry(began, now).map_or(fresh_until, |expiry| expiry.at.min(fresh_until)) <= now {
-                began = now;
-                fresh_until = now.after(history.writes().limit(now, Duration::ZERO, LONG).usable());
-                unseen = None;
-                executions += 1;
-            }
-            assert!(unseen.is_none_or(|write| now.since(write) < GRACE), "a write every {gap} ms, at {tick} ms");
-        }
-        assert!((1..=30).contains(&executions), "a write every {gap} ms: {executions} executions");
-    }
-}
-
 /// Returns the times of writes whose pauses range from a millisecond to minutes, in any order.
 fn shuffled_times() -> impl Strategy<Value = Vec<Instant>> {
     let add = |at: &mut Instant, exponent: u32| {
@@ -121,7 +94,7 @@ fn expired_record_keeps_its_stale_window_and_its_total_lifetime() {
     assert!(!expire(RecordInfo { age: Duration::ZERO, ..record }, soft(WRITTEN), WRITTEN).is_fresh());
 }
 
-/// Fails if an earlier result may be served stale, even after a write that only continues a series, or if a later one may not.
+/// Fails if an earlier result may be served stale, or if a later one may not.
 #[test]
 fn unknown_outcome_ends_the_stale_window_of_earlier_results() {
     let at = |millis| WRITTEN.after(millis * MS);

@@ -137,11 +137,12 @@ pub async fn page_recovers_from_a_lag(replicas: &[impl Backend + Clone; 2]) {
     }
 }
 
-/// Fails if a write that ends in a 500 leaves its page, or removes it while the database is down.
+/// Fails if a write that ends in a 500 leaves its page, or removes it although `stale_if_error` needs it.
 pub async fn failed_write_expires_a_page_that_still_replaces_errors(replicas: &[impl Backend + Clone; 2]) {
     let scenario = async |page| {
         let origin = Origin::default();
-        let [writer, reader] = replicas.each_ref().map(|replica| origin.behind(&layer(replica, "failed", page)));
+        let [writer, reader] =
+            replicas.each_ref().map(|replica| origin.behind(&layer(replica, "failed", page).stale_if_error(HOUR)));
         warm(&origin, &reader, page).await;
 
         origin.database.write(Duration::ZERO);

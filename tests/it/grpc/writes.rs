@@ -10,6 +10,7 @@ use axum::{
 use bytes::Bytes;
 use fakes::faulty_backend::{FaultyBackend, Operation};
 use http::{Method, Request};
+use http_body_util::BodyExt;
 use support::log::Log;
 use tokio::time::{sleep, timeout};
 use tower::util::BoxCloneSyncService;
@@ -19,7 +20,7 @@ use tower_singleflight::{
 };
 
 use super::support::{App, METADATA, message, millis, ok, received, request, response, send, server, status};
-use crate::http::support::{self as http_support, Calls, get, is_hit, secs};
+use crate::http::support::{self as http_support, BodyEnd, Calls, get, is_hit, secs};
 
 const GET: &str = "/shop.Prices/Get";
 const LIST: &str = "/shop.Prices/List";
@@ -141,12 +142,15 @@ async fn write_invalidates_before_its_status() {
     }
 }
 
-/// Fails if a client that leaves during the commit cancels the purge, or widens it beyond the rule. Its tags are unknown.
+/// Fails if a client that leaves during the commit cancels the purge, or if a rule narrows it before the method has shown that it
+/// returns no tags.
 #[tokio::test(start_paused = true)]
 async fn write_invalidates_after_its_client_has_left() {
-    let cases: [(Set, _); 2] = [(listed, ALL), (ruled, LISTS)];
-    for (set, expected) in cases {
+    let cases: [(Set, _, _); 4] =
+        [(listed, "plain", ALL), (ruled, "refused", ALL), (ruled, "plain", LISTS), (ruled, "tags", ALL)];
+    for (set, earlier, expected) in cases {
         let [writer, reader] = replicas(set);
+        write(&writer, SET, earlier).await;
         let leave = async {
             timeout(millis(500), write(&writer, SET, "tags")).await.unwrap_err();
             sleep(millis(1)).await;
@@ -195,14 +199,14 @@ async fn only_seven_codes_are_refusals() {
     assert_eq!(refusals, ["3", "5", "7", "8", "11", "12", "16"]);
 }
 
-/// Fails if a failed write leaves replies fresh, expires them only once, or ignores its rule or tags.
+/// Fails if a failed write leaves replies fresh, leaves no stamp, or ignores its tags.
 #[tokio::test(start_paused = true)]
 async fn write_of_unknown_outcome_expires_its_replies() {
     let cases: [(Set, _, _); 4] = [
         (listed, "fails", ALL),
         (listed, "fails with tags", TAGGED),
         (listed, "fails after its tags", TAGGED),
-        (both, "fails", LISTS),
+        (both, "fails", ALL),
     ];
     for (set, text, expected) in cases {
         let [writer, reader] = replicas(set);
@@ -306,4 +310,22 @@ async fn purge_tags_outside_a_write_are_named_once() {
         let expected: &[&str] = &["WARN", "`PurgeTags`", method, "`writes`"];
         log.assert(Vec::from_iter(is_ignored.then_some(expected)).as_slice());
     }
+}
+
+/// Fails if a client that has received a message of an import can still read an older reply, or if the write never closes.
+#[tokio::test(start_paused = true)]
+async fn stream_is_open_from_its_first_message_to_its_end() {
+    let memory = Memory::new();
+    let reader = shop(&listed(layer(memory.replica())));
+    let import = server(&listed(layer(memory)), &Calls::default(), |_, _, _| {
+        ([("content-type", "application/grpc")], http_support::slow_body(&["row"], BodyEnd::Stall)).into_response()
+    });
+    let mut progress = send(&import, call("a.test", SET, "plain")).await;
+    assert_eq!(outdated_by(&reader, async {}).await, NONE);
+
+    progress.body_mut().frame().await.unwrap().unwrap();
+    assert_eq!(outdated_by(&reader, async {}).await, ALL);
+    drop(progress);
+    sleep(secs(100)).await;
+    assert_eq!(outdated_by(&reader, async {}).await, NONE);
 }

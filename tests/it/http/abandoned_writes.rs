@@ -17,7 +17,7 @@ use tower_singleflight::{IdempotencyLayer, Invalidation, Mode, SingleflightLayer
 
 use crate::{
     fleet::Fleet,
-    http::support::{Calls, get, join_all, layer, millis, own_uri, request, secs, send, spawn, text},
+    http::support::{Calls, get, layer, millis, own_uri, request, secs, send, spawn, text},
 };
 
 tokio::task_local! {
@@ -137,7 +137,6 @@ async fn late_commit_is_hidden_for_at_most_twice_its_delay_and_two_seconds() {
     }
 }
 
-/// The later orders fall between the repeated expiries for the earlier ones.
 #[tokio::test(start_paused = true)]
 async fn client_that_checks_before_it_retries_sees_its_order() {
     let cases: [Set; 3] = [
@@ -157,19 +156,21 @@ async fn client_that_checks_before_it_retries_sees_its_order() {
     }
 }
 
-/// Fails if a steady trickle of failures postpones each expiry, although none has happened within the last second.
+/// Fails if a failure is throttled because another one has just preceded it, on any backend.
 #[tokio::test(start_paused = true)]
-async fn one_failure_in_each_second_expires_immediately() {
-    let [writer, reader] = shops(|layer| layer);
-    let mut is_seen = Vec::new();
-    for orders in 1..=7 {
-        read(&reader, "/orders").await;
-        post_and_leave(&writer, "/orders/10").await;
-        sleep(millis(1)).await;
-        is_seen.push(read(&reader, "/orders").await == orders.to_string());
-        sleep(millis(299)).await;
+async fn each_failure_of_a_trickle_expires_immediately() {
+    let custom = SingleflightLayer::new(FaultyBackend::on(&Memory::new()), "test").ttl(HOUR);
+    let custom = shop(&Calls::default()).layer(custom);
+    for [writer, reader] in
+        [shops(|layer| layer), shops(|layer| layer.invalidation(own_uri())), [custom.clone(), custom]]
+    {
+        for orders in 1..=7 {
+            read(&reader, "/orders/10").await;
+            post_and_leave(&writer, "/orders/10").await;
+            sleep(millis(1)).await;
+            assert_eq!(read(&reader, "/orders/10").await, orders.to_string());
+        }
     }
-    assert_eq!(is_seen, [true, false, false, true, false, false, true]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,35 +186,7 @@ async fn expiring_layer_serves_the_stale_page_while_it_refreshes() {
     }
 }
 
-/// Fails if 100 clients a second who post and leave multiply the executions of a fast page, or end the flight of a slow one.
-#[tokio::test(start_paused = true)]
-async fn flood_of_abandoned_writes_costs_one_execution_a_second_and_no_flight() {
-    for (work, seconds, most) in [(millis(20), 20, 21), (secs(10), 9, 1)] {
-        let Fleet { apps, calls, .. } = Fleet::new(
-            |layer| layer.ttl(HOUR),
-            |layer, calls| {
-                let calls = calls.clone();
-                let page = async move || {
-                    calls.next();
-                    sleep(work).await;
-                };
-                Router::new().route("/", on_get(page)).fallback(pending::<()>).layer(layer.clone())
-            },
-        );
-
-        let mut reads = Vec::new();
-        for tick in 0..100 * (seconds + 1) {
-            let app = &apps[tick % 2];
-            // The first failure of each replica expires immediately, so the readers begin after those.
-            reads.extend((tick >= 100 && tick % 5 == 0).then(|| spawn(app, get("/"))));
-            timeout(millis(10), send(app, request("POST", &format!("/{tick}"), &[], ""))).await.unwrap_err();
-        }
-        join_all(reads).await;
-        assert!(calls.count() <= most, "{work:?}: {}", calls.count());
-    }
-}
-
-/// The commit falls between two of the repeated expiries, which are 17 s apart by then.
+/// The stamp alone would hide the commit for 26 s.
 #[tokio::test(start_paused = true)]
 async fn handler_that_idempotency_finishes_invalidates_when_it_ends() {
     let Fleet { apps: [writer, reader], .. } = Fleet::new(

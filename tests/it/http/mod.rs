@@ -14,6 +14,7 @@ mod builds;
 mod conditions;
 mod executions;
 mod extensions;
+mod failure_reach;
 mod flight;
 mod framing;
 mod graphql;

@@ -144,8 +144,9 @@ async fn provisional_stream_lasts_a_second_downstream() {
 #[tokio::test(start_paused = true)]
 async fn expired_page_lasts_a_second_downstream() {
     for (page, window) in PAGES.into_iter().flat_map(|page| [(page, 0), (page, 60)]) {
-        let site =
-            Site::new(STRONG, |layer| layer.stale_while_revalidate(secs(window)).invalidation(rules().expiring()));
+        let site = Site::new(STRONG, |layer| {
+            layer.stale_while_revalidate(secs(window)).stale_if_error(secs(60)).invalidation(rules().expiring())
+        });
         site.read(page).await;
         site.write().await;
         site.origin.lock().unwrap().is_down = true;
@@ -206,7 +207,7 @@ async fn only_a_strong_tag_renews_a_touched_page() {
     for (validator, expected) in [(DATE, "v1"), (("etag", "W/\"a\""), "v1"), (STRONG, "v0")] {
         for (page, expires) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
             let site = Site::new(validator, |layer| {
-                let layer = layer.http_caching(HttpCaching::new());
+                let layer = layer.http_caching(HttpCaching::new()).stale_if_error(secs(600));
                 if expires { layer.invalidation(rules().expiring()) } else { layer.settle(secs(10)) }
             });
             site.read(page).await;

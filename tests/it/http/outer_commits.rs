@@ -4,6 +4,7 @@ use std::{any::type_name, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     Router,
+    body::{Body, to_bytes},
     extract::{ConnectInfo, Request},
     middleware::{Next, from_fn},
     response::{IntoResponse, Redirect, Response},
@@ -17,7 +18,7 @@ use tower_singleflight::{Identity, Invalidation, SingleflightLayer, backend::Mem
 
 use crate::{
     fleet::Fleet,
-    http::support::{Calls, get, millis, request, secs, send, text},
+    http::support::{BodyEnd, Calls, get, is_hit, millis, next_chunk, request, secs, send, slow_body, text},
 };
 
 type Set = fn(SingleflightLayer) -> SingleflightLayer;
@@ -62,13 +63,18 @@ async fn stock(app: &Router) -> String {
     text(send(app, get("/stock")).await).await
 }
 
+async fn logger(request: Request, next: Next) -> Response {
+    let (head, body) = next.run(request).await.into_parts();
+    Response::from_parts(head, Body::from(to_bytes(body, usize::MAX).await.unwrap()))
+}
+
 fn order() -> Request {
     request("POST", "/order", &[], "")
 }
 
-/// Fails if the second invalidation is missing or follows the body, or if a declaration or a partition suppresses it.
+/// Fails if a page from before the commit outlives it, or if a declaration or a partition keeps the write from being open.
 #[tokio::test(start_paused = true)]
-async fn body_waits_for_an_invalidation_after_the_commit() {
+async fn read_after_the_body_sees_the_commit() {
     let cases: [Set; 3] = [
         |layer| layer,
         |layer| layer.ignore_extensions([type_name::<Transaction>()]),
@@ -81,15 +87,44 @@ async fn body_waits_for_an_invalidation_after_the_commit() {
     }
 }
 
-/// A server never polls an empty body. It only asks whether the body has ended.
+/// A server sends the head of an empty body without waiting for anything. Fails if the next request can be ahead of an invalidation.
 #[tokio::test(start_paused = true)]
-async fn redirect_invalidates_when_the_server_asks_for_its_end() {
+async fn read_after_a_redirect_sees_the_commit() {
     let [writer, reader] = shops(|layer| layer, || Redirect::to("/stock").into_response(), millis(10));
     let response = send(&writer, order()).await;
     assert!(response.body().is_end_stream());
-
-    sleep(millis(1)).await;
     assert_eq!(stock(&reader).await, "1");
+
+    drop(response);
+    stock(&reader).await;
+    sleep(secs(30)).await;
+    assert!(is_hit(&send(&reader, get("/stock")).await), "the write has closed without a stamp");
+}
+
+/// Fails if a logger that reads the body is mistaken for the server, or if a custom backend loses its second invalidation.
+#[tokio::test(start_paused = true)]
+async fn commit_shows_behind_a_body_logger_and_on_a_custom_backend() {
+    for (is_custom, is_streamed) in [(false, false), (true, false), (true, true)] {
+        let memory = Memory::new();
+        let layer = match is_custom {
+            true => SingleflightLayer::new(FaultyBackend::on(&memory), "test"),
+            false => SingleflightLayer::new(memory, "test"),
+        };
+        let commits = Calls::default();
+        let counted = commits.clone();
+        let save = async move || if is_streamed { slow_body(&["saved"], BodyEnd::Stall) } else { "saved".into() };
+        let page = on_get(async move || counted.count().to_string()).post(save);
+        let app = Router::new().route("/stock", page).layer(layer.ttl(secs(600)));
+        let writer = if is_custom { app.clone() } else { app.clone().layer(from_fn(logger)) };
+
+        let mut order = request("POST", "/stock", &[], "");
+        order.extensions_mut().insert(Transaction(Arc::default()));
+        let mut response = send(&writer, order).await;
+        assert_eq!(stock(&app).await, "0");
+        commits.next();
+        assert_eq!(next_chunk(&mut response).await, "saved");
+        assert_eq!(stock(&app).await, "1", "{is_custom} {is_streamed}");
+    }
 }
 
 /// The client leaves during the commit, which the database finishes 2 s later.
@@ -102,6 +137,31 @@ async fn response_that_is_dropped_before_the_server_takes_it_has_an_unknown_outc
     assert_eq!(stock(&reader).await, "0");
     sleep(secs(5)).await;
     assert_eq!(stock(&reader).await, "1");
+}
+
+/// The layer cannot see whether the server takes a response whose body a logger has read. Fails if a commit that lands after its client has
+/// left is missed, or if a logger alone costs a stamp.
+#[tokio::test(start_paused = true)]
+async fn head_that_outlives_its_body_has_an_unknown_outcome() {
+    for (held, expected) in [(Duration::ZERO, "0"), (millis(20), "1")] {
+        let commits = Calls::default();
+        let counted = commits.clone();
+        let page = on_get(async move || counted.count().to_string()).post(async || Redirect::to("/stock"));
+        let app =
+            Router::new().route("/stock", page).layer(SingleflightLayer::new(Memory::new(), "test").ttl(secs(600)));
+
+        let mut order = request("POST", "/stock", &[], "");
+        order.extensions_mut().insert(Transaction(Arc::default()));
+        let response = send(&app.clone().layer(from_fn(logger)), order).await;
+        tokio::time::advance(held).await;
+        drop(response);
+
+        sleep(secs(1)).await;
+        assert_eq!(stock(&app).await, "0");
+        commits.next();
+        sleep(secs(5)).await;
+        assert_eq!(stock(&app).await, expected, "{held:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -134,7 +134,7 @@ async fn client_error_is_a_success_unless_it_is_a_refusal() {
         }
     }
     let expected =
-        [400, 401].into_iter().chain(403..=407).chain(410..=417).chain([419, 421, 422, 426, 428, 429, 431, 451]);
+        [400, 401, 403, 404, 405, 407].into_iter().chain(410..=417).chain([419, 421, 422, 426, 428, 429, 431, 451]);
     assert_eq!(refusals, Vec::from_iter(expected));
 }
 

@@ -131,15 +131,18 @@ async fn error_of_the_inner_service_expires_the_page() {
     assert_eq!(read(&cached.reader, "/item").await, Some(1));
 }
 
+/// Fails if a client that checks for its order in an incident is told that there is none, unless the application has chosen that.
 #[tokio::test(start_paused = true)]
-async fn page_replaces_errors_until_its_original_expiry() {
-    let cached = CachedPage::new("/item", |layer| layer.ttl(secs(60))).await;
-    cached.origin.state().is_down = true;
-    write(&cached.writer, "503").await;
-    cached.watch(secs(29)).await;
+async fn expired_page_replaces_errors_only_within_stale_if_error() {
+    for window in [secs(0), secs(10)] {
+        let cached = CachedPage::new("/item", |layer| layer.ttl(secs(60)).stale_if_error(window)).await;
+        cached.origin.state().is_down = true;
+        write(&cached.writer, "503").await;
+        cached.watch(window.saturating_sub(secs(1))).await;
 
-    sleep(secs(2)).await;
-    assert_eq!(read(&cached.reader, "/item").await, None);
+        sleep(window.min(secs(2))).await;
+        assert_eq!(read(&cached.reader, "/item").await, None, "{window:?}");
+    }
 }
 
 /// Fails if a lookup trusts the headers of a provisional response, and not its record.
@@ -154,22 +157,6 @@ async fn provisional_response_expires_for_head_requests() {
         let response = cached.reader.clone().oneshot(head).await.unwrap();
         assert_eq!(matches!(response.extensions().get(), Some(Outcome::Hit { .. })), is_hit);
     }
-}
-
-/// Fails if a page counts as provisional only when the window has cut off a noticeable part of its TTL.
-#[tokio::test(start_paused = true)]
-async fn barely_provisional_page_replaces_errors_until_its_ttl() {
-    let origin = Origin::default();
-    let app = origin.behind(&SingleflightLayer::new(Memory::new(), "brief").ttl(205 * MS).settle(secs(10)));
-    sleep(MS).await;
-    write(&app, "200").await;
-    read(&app, "/item").await;
-
-    sleep(202 * MS).await;
-    origin.state().is_down = true;
-    let head = request(Method::HEAD, "/item").body(Body::empty()).unwrap();
-    let response = app.oneshot(head).await.unwrap();
-    assert!(matches!(response.extensions().get(), Some(Outcome::Stale { .. })), "{response:?}");
 }
 
 /// Fails if a page from a lagging database is served for as long as a queue stands, also once it has replaced an error.
@@ -188,7 +175,7 @@ async fn provisional_page_replaces_a_queue_only_within_stale_if_error() {
             sleep(secs(1)).await;
             if has_replaced_an_error {
                 origin.state().is_down = true;
-                assert_eq!(read(&reader, page).await, Some(0));
+                assert_eq!(read(&reader, page).await, (!window.is_zero()).then_some(0));
             }
 
             origin.state().work = secs(50);
@@ -271,9 +258,9 @@ mod long {
                 ("200", 0, 0, 1..=1),
                 ("404", 0, 30_000, 0..=0),
                 ("202", 500, 1320, 3..=7),
-                ("500", 0, 0, 10..=20),
-                ("504", 1500, 3320, 10..=20),
-                ("panic", 0, 0, 10..=20),
+                ("500", 0, 0, 5..=8),
+                ("504", 1500, 3320, 5..=8),
+                ("panic", 0, 0, 5..=8),
             ] {
                 // A panic returns no tags.
                 if (page, end) == ("/tagged", "panic") {
@@ -291,28 +278,6 @@ mod long {
                 let seen = cached.watch(secs(30)).await;
                 assert!(seen.0 <= longest * MS && executions.contains(&seen.1), "{page} after {end}: {seen:?}");
             }
-        }
-    }
-
-    /// Fails if a client who can cause a 500 empties the cache, or keeps a page from expiring.
-    #[tokio::test(start_paused = true)]
-    async fn failing_writes_cost_one_execution_a_second_and_no_page() {
-        for (page, is_down) in PAGES.into_iter().flat_map(|page| [(page, false), (page, true)]) {
-            let cached = CachedPage::new(page, |layer| layer).await;
-            cached.origin.database.write(Duration::ZERO);
-            cached.origin.state().is_down = is_down;
-            let writes = async {
-                loop {
-                    write(&cached.writer, "500").await;
-                    sleep(23 * MS).await;
-                }
-            };
-            let (old, executions) = tokio::select! {
-                seen = cached.watch(secs(20)) => seen,
-                () = writes => unreachable!(),
-            };
-            assert!(is_down || old <= secs(1), "{page}: {old:?}");
-            assert!((1..=21).contains(&executions), "{page} {is_down}: {executions}");
         }
     }
 

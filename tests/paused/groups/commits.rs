@@ -127,11 +127,11 @@ async fn queries_of(write: impl AsyncFnOnce(&Group<usize>)) -> usize {
     database.queries()
 }
 
-/// Six queries follow the commit. Fails if the first invalidation adds more than two, or one for each write that fails.
+/// Six queries follow the commit. Fails if the first invalidation adds more than one, or if a failure costs more than about eight.
 #[tokio::test(start_paused = true)]
-async fn hot_key_costs_at_most_two_further_queries() {
+async fn hot_key_costs_one_further_query() {
     for form in [Form::Key, Form::Tag] {
-        for (commit, queries) in [(20 * MS, 6 + 1), (600 * MS, 6 + 2)] {
+        for (commit, queries) in [(20 * MS, 6 + 1), (600 * MS, 6 + 1)] {
             let commit = async {
                 sleep(commit).await;
                 Ok(())
@@ -139,14 +139,8 @@ async fn hot_key_costs_at_most_two_further_queries() {
             assert_eq!(queries_of(async |group| form.write(group, commit).await.unwrap()).await, queries, "{form:?}");
         }
 
-        let flood = async |group: &Group<usize>| {
-            for _ in 0..200 {
-                form.write(group, ready(Err(Down))).await.unwrap_err();
-                sleep(50 * MS).await;
-            }
-        };
-        let queries = queries_of(flood).await;
-        assert!(queries <= 20, "{queries} queries for 200 failures of {form:?}");
+        let queries = queries_of(async |group| assert!(form.write(group, ready(Err(Down))).await.is_err())).await;
+        assert!(queries <= 6, "{queries} queries in the first 12 s after a failure of {form:?}");
     }
 }
 
@@ -223,7 +217,7 @@ async fn backend_that_cannot_purge_is_logged() {
     let log = Log::install();
     let group = Group::<usize>::new(FaultyBackend::on(&Memory::new()), "rows");
     Form::Tag.write(&group, ready(Ok(()))).await.unwrap();
-    log.assert(&[&["WARN", "`Group::write_tags`"]]);
+    log.assert(&[&["WARN", "`write_tags`"]]);
 }
 
 mod long {

@@ -124,9 +124,9 @@ async fn layer_waits_once_after_each_successful_write() {
     waits_once(handle.purge_all()).await.unwrap();
 }
 
-/// A handler can commit before its head, and until the end of its body.
+/// A handler can commit before its head, and until the end of its body, for which the write is open.
 #[tokio::test(start_paused = true)]
-async fn streamed_write_waits_before_its_head_and_before_its_end() {
+async fn streamed_write_waits_only_before_its_head() {
     let server = Server::start();
     let app = shop(layer(job(&server, LAG).await));
 
@@ -134,7 +134,7 @@ async fn streamed_write_waits_before_its_head_and_before_its_end() {
     let start = Instant::now();
     let response = takes(LAG..LAG + 2 * MOMENT, app.oneshot(request)).await.unwrap();
     to_bytes(response.into_body(), 10).await.unwrap();
-    assert_elapsed(start, STREAM + LAG..STREAM + LAG + MOMENT);
+    assert_elapsed(start, STREAM..STREAM + MOMENT);
 }
 
 #[tokio::test(start_paused = true)]

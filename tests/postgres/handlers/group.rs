@@ -193,13 +193,14 @@ async fn list_is_purged_after_its_writer_has_left() {
 async fn commit_shows_after_its_process_was_killed() {
     let mut fleet = with_old_note("notes").await;
     assert_eq!(read_both(&fleet, NOTE).await, ["200 old"; 2]);
-    let records = async || fleet.redis.run::<Vec<String>>(&["KEYS", "*}:r"]).await.len();
-    until(1, records).await;
+    let records = async || fleet.redis.run::<Vec<String>>(&["KEYS", "*}:r"]).await;
+    until(1, async || records().await.len()).await;
+    let record = records().await.remove(0);
 
     let commits = fleet.hold(COMMITS).await;
     let mut writer = fleet.burst(1, PUT, NOTE, "new");
     fleet.until_blocked(1).await;
-    until(0, records).await;
+    until(b"sfe".to_vec(), async || fleet.redis.run::<Vec<u8>>(&["GETRANGE", &record, "0", "2"]).await).await;
     fleet.replicas[0].process.kill().await.unwrap();
     writer.shutdown().await;
 

@@ -91,7 +91,7 @@ async fn transaction_outside_gives_no_receipt_without_a_row_and_leaves_no_page_o
 
     let shop = Shop::start("released").await;
     read_during_commits(&shop).await;
-    // A response without a body can precede the second invalidation. Pages that stay outdated would do so for a minute.
+    // Pages that stay outdated would do so for a minute.
     timeout(PATIENCE / 2, until(NO_PAGE, async || shop.outdated_pages().await)).await.unwrap();
 }
 
@@ -113,7 +113,7 @@ async fn failed_commit_runs_again_only_if_it_was_rolled_back() {
     }
 }
 
-/// Fails if a receipt is replayed although its commit has failed, or is not replayed after one that has succeeded.
+/// The layer cannot see an outer commit. Fails if it replays a receipt, or withholds the first one.
 #[tokio::test]
 async fn failed_commit_outside_leaves_no_receipt() {
     let shop = Shop::start("released").await;
@@ -124,7 +124,7 @@ async fn failed_commit_outside_leaves_no_receipt() {
     assert!(pay(1, 1).await.body.contains("outcome-unknown"));
 
     let receipt = pay(0, 2).await.body;
-    assert_eq!(pay(1, 2).await.body, receipt);
+    assert!(pay(1, 2).await.body.contains("outcome-unknown"));
     assert_eq!(Vec::from_iter(shop.rows().await), [receipt.parse::<i64>().unwrap()]);
 }
 

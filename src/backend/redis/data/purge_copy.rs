@@ -50,6 +50,8 @@ pub(crate) struct PurgeCopy {
     pub(crate) sync_lock: Mutex<()>,
     /// The same for purges that were skipped. That can take long, and must not hold up results that need none.
     pub(crate) skipped_lock: Mutex<()>,
+    /// Whether a task fetches skipped purges for which nobody waits.
+    pub(crate) is_fetching: AtomicBool,
     /// The name of the head of the list, which has its watermark and its last purge. `None` on a cluster.
     pub(crate) head: Option<String>,
     /// The number of entries that messages have brought.
@@ -69,6 +71,7 @@ impl PurgeCopy {
             needs_header,
             sync_lock,
             skipped_lock,
+            is_fetching: AtomicBool::new(false),
             head,
             received,
             may_be_long,

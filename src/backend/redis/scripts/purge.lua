@@ -8,6 +8,7 @@ local database = tonumber(ARGV[4])
 -- Each further argument is a request for one tag. It has parts of 8 bytes, and its length tells its kind. A replay is
 -- skipped if the list still has its purge.
 local PLAIN = 8             -- the tag
+local OBSOLETE = 9          -- an entry of a write that closes, and any byte. The list only forgets it.
 local EXPIRY = 32           -- the tag, and its markers for this write, for the other kind of expiry and for a removal
 local REPLAYED_REMOVAL = 40 -- the tag, the number of its purge, its markers for both kinds of expiry and for a removal
 -- Any other replay has only the tag and the number of its purge.
@@ -90,6 +91,12 @@ for index = 5, #ARGV do
     end
     tags[#tags + 1] = tag
     tags[#tags + 1] = marker
+  elseif #request == OBSOLETE then
+    -- The documented ACL permissions lack `ZREM`.
+    local number = number_of(tag)
+    if number > 0 then
+      redis.call('ZREMRANGEBYSCORE', entries_key, digits(number), digits(number))
+    end
   elseif #request == PLAIN or is_lost(tag, request) then
     tags[#tags + 1] = tag
   end

@@ -14,7 +14,10 @@ local REMOVED, ACCEPTED, EXPIRED, UNKNOWN, SERIES, EARLIER_SERIES = 1, 2, 3, 4, 
 local TIMES_FORMAT = '>I8I8I8I8I8I8'
 
 -- The same values as in the model.
-local GRACE, MAX_SPANS = 1000000, 8
+local SERIES_PAUSE, MAX_SPANS, UNKNOWN_SOFTLY = 5000000, 8, 5
+
+local is_unknown = kind == UNKNOWN or kind == UNKNOWN_SOFTLY
+kind = kind == UNKNOWN_SOFTLY and EXPIRED or kind
 
 local now = server_time()
 local is_expiry = kind == EXPIRED or kind == UNKNOWN
@@ -50,7 +53,7 @@ local function write(record_key, state_key, digest)
   local times = has_times and { struct.unpack(TIMES_FORMAT, last_writes) } or { 0, 0, 0, 0, 0, 0 }
 
   local fence, record_left, new_spans = 0, 0, nil
-  local continues_series = kind == UNKNOWN and now < times[UNKNOWN] + GRACE
+  local continues_series = is_unknown and now < times[kind] + SERIES_PAUSE
   if continues_series then
     -- A full server accepts this first write, and then all others.
     redis.call('HDEL', state_key, NO_FIELD)

@@ -107,23 +107,6 @@ async fn change_invalidates_if_its_client_leaves_during_the_invalidation() {
     assert!(!is_cached(&app, URI).await);
 }
 
-/// Fails if clients that leave can invalidate more often, or if no invalidation follows the last change.
-#[tokio::test(start_paused = true)]
-async fn cancelled_changes_invalidate_once_a_second() {
-    let (backend, invalidations) = slow_backend(Duration::ZERO, 0);
-    let app = app(&layer(backend), SECOND);
-    for _ in 0..100 {
-        is_cached(&app, URI).await;
-        assert!(!put(&app, SECOND / 20).await);
-    }
-    let invalidations = invalidations.load(Ordering::Relaxed);
-    assert!((4..=6).contains(&invalidations), "{invalidations} in 5 s");
-
-    is_cached(&app, URI).await;
-    sleep(2 * SECOND).await;
-    assert!(!is_cached(&app, URI).await);
-}
-
 /// Fails if the invalidation is cancelled when its client stops waiting for it.
 #[tokio::test(start_paused = true)]
 async fn slow_backend_delays_the_response_by_its_budget_and_invalidates_later() {

@@ -3,6 +3,7 @@
 #[expect(clippy::redundant_closure_for_method_calls, reason = "the method alone is not general over its lifetime")]
 mod long_polls;
 mod mutations;
+mod products;
 mod shed_status;
 mod shedding;
 
@@ -11,15 +12,18 @@ use std::future::pending;
 use axum::{
     Router,
     error_handling::HandleErrorLayer,
+    extract::Path,
     routing::{get as on_get, post},
 };
 use http::StatusCode;
 use tokio::time::{sleep, timeout};
-use tokio_util::task::TaskTracker;
 use tower::{limit::GlobalConcurrencyLimitLayer, load_shed::LoadShedLayer};
-use tower_singleflight::{BodyKey, Invalidation, SingleflightLayer};
+use tower_singleflight::{BodyKey, CacheTags, Invalidation, SingleflightLayer};
 
-use self::{long_polls::for_long_polls, mutations::mutate, shed_status::shed, shedding::shedding_limits};
+use self::{
+    long_polls::for_long_polls, mutations::mutate, products::with_products, shed_status::shed,
+    shedding::shedding_limits,
+};
 use super::support::{
     Calls, app, get, get_with, header, is_hit, is_stale, layer, millis, request, secs, send, send_all, spawn, text,
 };
@@ -38,6 +42,7 @@ fn guides_show_the_recipes() {
         (include_str!("../../../../docs/database.md"), include_str!("shedding.rs")),
         (include_str!("../../../../docs/layers.md"), include_str!("shed_status.rs")),
         (include_str!("../../../../docs/keys.md"), include_str!("mutations.rs")),
+        (include_str!("../../../../docs/invalidation.md"), include_str!("products.rs")),
         (include_str!("../../../../docs/invalidation.md"), CDN_HEADER),
     ] {
         assert!(guide.contains(recipe), "copy this into its guide:\n{recipe}");
@@ -104,17 +109,17 @@ async fn shed_write_leaves_the_cache_alone() {
 #[tokio::test(start_paused = true)]
 async fn graphql_mutation_purges_its_tags_after_its_client_has_left() {
     let layer = layer().ttl(secs(60)).invalidation(Invalidation::none()).body_key(BodyKey::graphql());
-    let tasks = TaskTracker::new();
-    let state = (tasks.clone(), layer.handle(), Calls::default());
+    let state = (layer.handle(), Calls::default());
     let execute = async move |body: String| {
-        let (tasks, cache, version) = state;
+        let (cache, version) = state;
         if body.contains("mutation") {
             let version = version.clone();
             let commit = async move {
                 version.next();
                 sleep(secs(1)).await;
+                Ok::<_, ()>(())
             };
-            mutate(&tasks, cache, vec!["products".into()], commit).await;
+            mutate(&cache, &["products"], commit).await.unwrap();
         }
         let tag = if body.contains("products") { "\"products\"" } else { "\"users\"" };
         ([("cache-groups", tag), ("content-type", "application/json")], format!(r#"{{"data":{}}}"#, version.count()))
@@ -131,8 +136,7 @@ async fn graphql_mutation_purges_its_tags_after_its_client_has_left() {
     assert!(is_hit(&ask("{products}").await));
 
     assert!(timeout(millis(400), ask("mutation{save}")).await.is_err());
-    tasks.close();
-    tasks.wait().await;
+    sleep(millis(1)).await;
     assert_eq!(text(ask("{products}").await).await, r#"{"data":1}"#);
     assert!(is_hit(&ask("{users}").await));
 }
@@ -157,5 +161,32 @@ async fn header_for_cdns_keeps_both_stale_windows() {
             sleep(secs(30)).await;
             assert_eq!(is_stale(&send(&app, get("/page")).await), is_served_stale, "{line}");
         }
+    }
+}
+
+/// Fails if a write that fails or is dropped misses its own page, a late commit included, or reaches another one.
+#[tokio::test(start_paused = true)]
+async fn product_write_reaches_only_its_tag_whatever_becomes_of_it() {
+    async fn save(_: u64, text: String) -> std::io::Result<()> {
+        match &*text {
+            "fails" => Err(std::io::Error::other("reset")),
+            "hangs" => pending().await,
+            _ => Ok(()),
+        }
+    }
+
+    for text in ["saves", "fails", "hangs"] {
+        let page = async |Path(id): Path<u64>| (CacheTags::new([format!("product:{id}")]), "page");
+        let app = with_products(Router::new().route("/{id}", on_get(page)), layer().ttl(secs(600)), save);
+        let hits = async || [is_hit(&send(&app, get("/7")).await), is_hit(&send(&app, get("/8")).await)];
+        hits().await;
+
+        let _ = timeout(secs(1), send(&app, request("PUT", "/products/7", &[], text))).await;
+        for _ in 0..2 {
+            sleep(secs(10)).await;
+            hits().await;
+        }
+        sleep(secs(30)).await;
+        assert_eq!(hits().await, [text == "saves", true], "{text}");
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    BoxError, Extension, Router,
+    Extension, Router,
     extract::{Path, Request, State},
     http::{Extensions, StatusCode},
     middleware::{map_request, map_response},
@@ -76,11 +76,12 @@ pub(crate) async fn show(
     app: State<App>,
     viewer: Extension<Viewer>,
     Path(id): Path<i64>,
-) -> Result<String, StatusCode> {
+) -> Result<(CacheTags, String), StatusCode> {
     let select = || query_scalar("SELECT text FROM articles WHERE id = $1").bind(id).fetch_optional(&app.pool);
     let text = app.articles.run_borrowed(id, select).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
     let name = viewer.0.0.map_or("guest".to_owned(), |user| format!("user {user}"));
-    Ok(format!("hello {name}: {}", text.ok_or(StatusCode::NOT_FOUND)?))
+    let page = format!("hello {name}: {}", text.ok_or(StatusCode::NOT_FOUND)?);
+    Ok((CacheTags::new([format!("article:{id}")]), page))
 }
 
 /// The page has the tag of its value, so `write_tags` purges both, even in a job.
@@ -98,9 +99,7 @@ pub(crate) async fn save(app: &App, id: i64, text: &str) -> sqlx::Result<()> {
     app.lists.write_tags(["lists"], app.articles.write(id, tx.commit())).await
 }
 
-/// A job passes no layer, so it invalidates the other pages itself, even after an error.
-pub(crate) async fn import(app: &App, cache: &Handle, id: i64, text: &str) -> Result<(), BoxError> {
-    let saved = save(app, id, text).await;
-    cache.invalidate_path(&format!("/articles/{id}")).await?;
-    Ok(saved?)
+/// A job passes no layer, so it names the tag of the article's page itself.
+pub(crate) async fn import(app: &App, cache: &Handle, id: i64, text: &str) -> sqlx::Result<()> {
+    cache.write_tags([format!("article:{id}")], save(app, id, text)).await
 }

@@ -1,0 +1,166 @@
+//! Runs a database write, and invalidates whatever becomes of it or its caller.
+
+use std::{
+    cell::{Cell, RefCell},
+    future::poll_fn,
+    time::Duration,
+};
+
+use tokio::{runtime::Handle, task::yield_now};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::{changes::Changed, operations::Engine};
+use crate::{
+    backend::{Implying, ProcessState, WriteKind},
+    monitor::invalidation,
+};
+
+tokio::task_local! {
+    /// The backends for which nested writes have stopped waiting, during the current poll of the enclosing write.
+    static TIMED_OUT: RefCell<Vec<ProcessState>>;
+    /// Whether a nested write has committed and waits for the near caches, during the current poll of the enclosing write.
+    static HAS_COMMITTED: Cell<bool>;
+}
+
+/// What a database write changes, with the settings of its writer.
+pub(crate) struct Commit {
+    /// The keys in all versions, or the tags.
+    pub(crate) changed: Changed,
+    /// The number of keys that the caller has named. Tags have their own metric.
+    pub(crate) count: usize,
+    /// What an invalidation by this writer does.
+    pub(crate) kind: WriteKind,
+    pub(crate) max_work: Duration,
+}
+
+/// A write that the database may commit. If it is dropped before its end, its outcome is unknown.
+struct RunningCommit<'a, T: Clone + Send + Sync + 'static> {
+    engine: &'a Engine<T>,
+    /// `None` if it changes nothing, and after the end.
+    commit: Option<Commit>,
+    /// Whether a nested write has committed. A drop during its wait must not leave these keys with the mere expiry of an unknown outcome.
+    has_committed: bool,
+    /// For a drop on a thread without a runtime.
+    runtime: Option<Handle>,
+    _attached: TaskTrackerToken,
+}
+
+impl Commit {
+    fn after_success(&self) -> WriteKind {
+        if self.kind.removes() { WriteKind::Accepted } else { self.kind }
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> RunningCommit<'_, T> {
+    /// Invalidates after the result of the write. It does not wait for a backend on which a nested write has just `timed_out`.
+    ///
+    /// Returns whether it has sent invalidations.
+    async fn end(mut self, is_ok: bool, timed_out: &mut Vec<ProcessState>) -> bool {
+        let Some(commit) = self.commit.take() else { return false };
+        let engine = self.engine;
+        let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
+
+        let is_in_time = if is_ok {
+            (0..commit.count).for_each(|_| invalidation("application"));
+            engine.write_all(&commit.changed, commit.after_success(), has_budget).await.is_some()
+        } else {
+            let expiry = self.doubt(commit);
+            has_budget && expiry.await
+        };
+        if !is_in_time {
+            timed_out.push(engine.process_state().clone());
+        }
+        true
+    }
+
+    fn doubt(&self, commit: Commit) -> impl Future<Output = bool> + use<T> {
+        (0..commit.count).for_each(|_| invalidation("unknown_outcome"));
+        if self.has_committed {
+            drop(self.engine.write_all(&commit.changed, commit.after_success(), false));
+        }
+        if self.engine.backend.extras().outage_cache().is_some() {
+            // In an outage, this replica serves its own copies until the store has the stamp.
+            let end_copies = |engine: &Engine<T>, changed: &Changed| {
+                if engine.ledger.log.undelivered() > 0 {
+                    changed.keys().iter().for_each(|key| engine.end_outage_copies(key));
+                }
+            };
+            commit.changed.keys().iter().for_each(|key| self.engine.end_outage_copies(key));
+            self.engine.repeat(&commit.changed, end_copies);
+        }
+        self.engine.doubt(vec![commit.changed], false, commit.kind)
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Drop for RunningCommit<'_, T> {
+    fn drop(&mut self) {
+        if let Some(commit) = self.commit.take()
+            && let Some(runtime) = Handle::try_current().ok().or(self.runtime.take())
+        {
+            let _entered = runtime.enter();
+            drop(self.doubt(commit));
+        }
+    }
+}
+
+/// Tells the enclosing write, if there is one, that the database has committed.
+fn report_commit() {
+    let _ = HAS_COMMITTED.try_with(|enclosing| enclosing.set(true));
+}
+
+impl<T: Clone + Send + Sync + 'static> Engine<T> {
+    /// Runs a write with the guarantees of [`Group::write`](crate::Group::write).
+    pub(crate) fn commit<Fut, R, E>(&self, commit: Commit, future: Fut) -> impl Future<Output = Result<R, E>>
+    where
+        Fut: Future<Output = Result<R, E>>,
+    {
+        let mut open = RunningCommit {
+            engine: self,
+            commit: (commit.changed.len() > 0).then_some(commit),
+            has_committed: false,
+            runtime: Handle::try_current().ok(),
+            _attached: self.attach_write(),
+        };
+        if let Some(Commit { changed, max_work, .. }) = &open.commit {
+            // Any layer or group can have results with a tag.
+            self.note_write(changed.keys().first().map(|key| key.implied_tags().family), *max_work);
+        }
+        // Otherwise each level of nesting would double the size of the future.
+        let mut future = Box::pin(future);
+
+        async move {
+            open.runtime = Some(Handle::current());
+            let start = |commit: &Commit| self.expect_commit(&commit.changed, self.kind_in_doubt(commit.kind));
+            let first_invalidation = open.commit.as_ref().map(start);
+            // Lets that invalidation leave, even if the commit blocks this thread.
+            yield_now().await;
+
+            let has_committed = &mut open.has_committed;
+            let (result, mut timed_out) = poll_fn(move |cx| {
+                let poll = || {
+                    let polled = future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
+                    *has_committed |= HAS_COMMITTED.with(Cell::get);
+                    polled
+                };
+                let polled =
+                    HAS_COMMITTED.sync_scope(Cell::new(false), || TIMED_OUT.sync_scope(RefCell::default(), poll));
+                if *has_committed {
+                    report_commit();
+                }
+                polled
+            })
+            .await;
+            drop(first_invalidation);
+
+            let state = self.process_state();
+            if open.end(result.is_ok(), &mut timed_out).await && !state.near_wait.remaining().is_zero() {
+                if result.is_ok() {
+                    report_commit();
+                }
+                state.wait_for_near_caches().await;
+            }
+            let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
+            result
+        }
+    }
+}
