@@ -4,8 +4,6 @@ mod disk;
 #[expect(clippy::disallowed_methods, reason = "measures how long a client waits")]
 pub(super) mod follower;
 pub(super) mod frames;
-#[cfg_attr(not(feature = "idempotency"), expect(dead_code, reason = "only `IdempotencyLayer` makes a gate"))]
-pub(super) mod gate;
 #[expect(clippy::disallowed_methods, reason = "measures how long a body takes")]
 pub(super) mod recorder;
 pub(super) mod reply_body;

@@ -11,7 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use pin_project::pin_project;
 use tower::BoxError;
 
-use super::{gate::Gate, reply_body::ReplyBody, tap::Tap};
+use super::{reply_body::ReplyBody, tap::Tap};
 
 /// The body of a response from [`Singleflight`](super::super::Singleflight).
 ///
@@ -27,9 +27,6 @@ enum Kind<B> {
     Untouched(#[pin] B),
     /// The body of the inner service, while shadow mode observes it.
     Tapped(#[pin] B, Box<Tap>),
-    /// The body of the inner service, whose response is stored when the server takes it.
-    #[cfg_attr(not(feature = "idempotency"), expect(dead_code, reason = "only `IdempotencyLayer` makes a gate"))]
-    Gated(#[pin] B, Gate),
     Reply(ReplyBody),
 }
 
@@ -40,11 +37,6 @@ impl<B: Body> ResponseBody<B> {
 
     pub(crate) fn tapped(body: B, tap: Box<Tap>) -> Self {
         Self(Kind::Tapped(body, tap))
-    }
-
-    #[cfg(feature = "idempotency")]
-    pub(crate) fn gated(body: B, gate: Gate) -> Self {
-        Self(Kind::Gated(body, gate))
     }
 
     pub(crate) fn reply(body: ReplyBody) -> Self {
@@ -64,10 +56,6 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
                 tap.see(frame.as_ref(), body.is_end_stream());
                 Poll::Ready(frame).map_err(Into::into)
             }
-            KindProjection::Gated(body, gate) => {
-                ready!(gate.poll_open(cx));
-                body.poll_frame(cx).map_err(Into::into)
-            }
             KindProjection::Reply(body) => Pin::new(body).poll_frame(cx),
         }
     }
@@ -75,17 +63,13 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>>> Body for ResponseBody<B> {
     fn is_end_stream(&self) -> bool {
         match &self.0 {
             Kind::Untouched(body) | Kind::Tapped(body, _) => body.is_end_stream(),
-            Kind::Gated(body, gate) => {
-                gate.take();
-                body.is_end_stream()
-            }
             Kind::Reply(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
-            Kind::Untouched(body) | Kind::Tapped(body, _) | Kind::Gated(body, _) => body.size_hint(),
+            Kind::Untouched(body) | Kind::Tapped(body, _) => body.size_hint(),
             Kind::Reply(body) => body.size_hint(),
         }
     }

@@ -173,8 +173,8 @@ impl IdempotencyLayer {
     /// Declares types of extensions that hold **no transaction**, such as a session or a pool. Repeated calls add further types.
     /// Default: none.
     ///
-    /// Any other unknown type may belong to [outer middleware that commits later](crate::idempotency#middleware-outside), so a
-    /// success is stored only when the server takes its body. Write each name as the log prints it, or use
+    /// Any other unknown type may belong to [outer middleware that commits later](crate::idempotency#middleware-outside), so no
+    /// success is stored beside it. Write each name as the log prints it, or use
     /// [`type_name`](std::any::type_name). The declarations of a `SingleflightLayer` mean something else, and do not count here.
     ///
     /// # Panics

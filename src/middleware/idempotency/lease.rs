@@ -17,7 +17,6 @@ use crate::{
         attempts::{Attempt, AttemptStore, Ending, Operation, Reply},
     },
     key::Key,
-    middleware::body::gate::Gate,
     monitor::{Monitor, RequestOutcome},
 };
 
@@ -102,8 +101,8 @@ impl fmt::Debug for Keys {
 pub(super) struct KeyLease {
     keys: Keys,
     key: Key,
-    /// The key as the client has sent it.
-    name: String,
+    /// The key as the client has sent it, for the log of an unknown outcome.
+    pub(super) name: Option<String>,
     attempt: Attempt,
     /// When the lease was last requested.
     requested: Instant,
@@ -118,7 +117,7 @@ impl KeyLease {
         Self {
             keys: keys.clone(),
             key: key.clone(),
-            name: name.to_owned(),
+            name: Some(name.to_owned()),
             attempt,
             requested: Instant::now(),
             ending: None,
@@ -168,18 +167,6 @@ impl KeyLease {
         }
     }
 
-    /// Returns the gate of a response's body. The lease lasts until the server takes that, and the outcome is unknown if it never does.
-    pub(super) fn end_when_taken(mut self, ending: Ending) -> Gate {
-        let tasks = self.keys.unfinished.clone();
-        Gate::new(|is_taken| {
-            tasks.spawn(async move {
-                if *self.renew_during(is_taken.wait()).await {
-                    self.end(ending).await;
-                }
-            })
-        })
-    }
-
     async fn request(&mut self, reruns: bool) -> Result<Reply, BackendError> {
         self.requested = Instant::now();
         let begin = Operation::Begin { attempt: self.attempt, lease: self.keys.lease_ttl, reruns };
@@ -188,8 +175,8 @@ impl KeyLease {
 
     fn report(&mut self) -> Option<JoinHandle<()>> {
         let ending = self.ending.take()?;
-        if ending == Ending::Unknown {
-            self.keys.warn_of_unknown(&self.name);
+        if let (Ending::Unknown, Some(name)) = (&ending, &self.name) {
+            self.keys.warn_of_unknown(name);
         }
 
         let keys = self.keys.clone();

@@ -36,8 +36,8 @@
 //! # Unknown outcomes
 //!
 //! The outcome of a request is unknown if its replica is silent for [`lease_ttl`](IdempotencyLayer::lease_ttl), if the handler panics,
-//! returns an `Err`, or sends a 5xx or 408 that is not [exempt](IdempotencyLayer::exempt), or if the response body breaks off, stalls for
-//! 30 s, or is [never taken](#middleware-outside).
+//! returns an `Err`, or sends a 5xx or 408 that is not [exempt](IdempotencyLayer::exempt), or if the response body breaks off or stalls for
+//! 30 s. So is that of a success beside an [undeclared extension](#middleware-outside).
 //!
 //! The write may have committed, so the layer does not run the handler again. It logs the key, and adds the [`IdempotencyKey`] to the
 //! extensions of the `outcome-unknown` response. Look the key up in your database, and then use the layer's
@@ -56,23 +56,15 @@
 //! With the transaction [inside this layer](crate::docs::layers#order-of-layers), a response is stored before the client receives it. A
 //! payment then completes and is replayed even if its client leaves.
 //!
-//! Outer middleware that commits hands its transaction to the handler in a request extension. So if a request has an unknown extension, a
-//! 2xx or 3xx is stored only when the server takes its body, after all middleware has returned. Duplicates wait until then. **If the
-//! commit fails or the client leaves first, the outcome is unknown.** After a failed commit, the middleware must return a new response,
-//! because the layer cannot see that only the status has changed.
-//!
+//! Outer middleware that commits hands its transaction to the handler in a request extension, and this layer cannot see that commit.
+//! **So if a request has an undeclared extension, its 2xx or 3xx is delivered but not stored**, and retries receive `outcome-unknown`.
 //! The log names each such type at its first request. If it holds no transaction, declare it with
-//! [`ignore_extensions`](IdempotencyLayer::ignore_extensions).
+//! [`ignore_extensions`](IdempotencyLayer::ignore_extensions). Otherwise move its middleware inside this layer.
 //!
-//! - The extension that holds the scope needs no declaration if your application has no other, not even a declared one. So it must hold
-//!   no transaction. The layer finds out by calling your closure without it. Declare it if the closure then returns the same scope from a
-//!   header, or with `panic = "abort"`.
-//! - If the scope comes from `ConnectInfo` or a client certificate, keep the transaction inside, because the layer would take its
-//!   extension for the scope.
-//! - Keep it inside too if it is in a `task_local!`, or if middleware between it and this layer reads the response's body.
-//! - A 204 or a redirect has no body that could wait, so it can arrive before it is stored. If its replica dies just then, the outcome is
-//!   unknown.
-//! - A test that calls the router directly must read the body of the response.
+//! The extension that holds the scope needs no declaration if your application has no other, not even a declared one. The layer finds
+//! out by calling your closure without it. Declare it if the closure then returns the same scope from a header, or with
+//! `panic = "abort"`. The layer does not notice a transaction in that extension, in a `task_local!`, or beside a scope from
+//! `ConnectInfo` or a client certificate.
 //!
 //! # Services in other languages
 //!

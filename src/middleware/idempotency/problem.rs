@@ -79,7 +79,7 @@ impl Problem {
         name: "outcome-unknown",
         status: StatusCode::INTERNAL_SERVER_ERROR,
         title: "The outcome of the request is unknown",
-        detail: "An earlier attempt has started and left no response. Check whether it took effect before you use a new key.",
+        detail: "An earlier attempt has started, and its result is not known. Check whether it took effect before you use a new key.",
     };
     /// No 4xx, after which a client would assume that nothing has happened.
     const RESPONSE_TOO_LARGE: Self = Self {

@@ -38,7 +38,6 @@ use crate::{
     key::Key,
     middleware::{
         body::{
-            gate::Gated,
             request_body::{PartialBody, RequestBody},
             response_body::ResponseBody,
         },
@@ -163,6 +162,7 @@ impl<R: Send + 'static, E: Send + 'static> Drop for HandlerTask<R, E> {
         let (Some((mut task, route)), Ok(runtime)) = (self.running.take(), Runtime::try_current()) else { return };
         let config = Arc::clone(&self.config);
         let outer = mem::take(&mut self.outer);
+        let attached = outer.attach();
         let watch = async move {
             let early = timeout(SLOW_DETACHED_WRITE, &mut task).await.ok();
             if early.is_none() {
@@ -179,6 +179,7 @@ impl<R: Send + 'static, E: Send + 'static> Drop for HandlerTask<R, E> {
             };
             let head = result.ok().and_then(Result::ok).map(|response| response.into_parts().0);
             outer.invalidate(head).await;
+            drop(attached);
         };
         self.config.keys.unfinished.spawn_on(watch, &runtime);
     }
@@ -376,9 +377,9 @@ where
     lease.start_handler();
     let mut execution = monitor.execution(|| original_path(&request), None);
     let response = lease.renew_during(inner.call(request)).await;
-    let (mut head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
+    let (head, body) = response.inspect_err(|_| execution.set(ExecutionResult::Failed))?.into_parts();
 
-    let (body, ending) = if (config.is_exempt)(&head) {
+    let (body, mut ending) = if (config.is_exempt)(&head) {
         (RequestBody::untouched(body), Ending::Withdrawn)
     } else if head.status.is_server_error() || head.status == StatusCode::REQUEST_TIMEOUT {
         (RequestBody::untouched(body), Ending::Unknown)
@@ -406,8 +407,8 @@ where
     drop(execution);
 
     if may_roll_back && !head.status.is_client_error() && matches!(ending, Ending::Response(_)) {
-        head.extensions.insert(Gated);
-        return Ok(Response::from_parts(head, ResponseBody::gated(body, lease.end_when_taken(ending))));
+        // Nothing tells this layer whether the outer commit succeeds. The log has named the cause, and names the key at a retry.
+        (ending, lease.name) = (Ending::Unknown, None);
     }
     lease.end(ending).await;
     Ok(Response::from_parts(head, ResponseBody::untouched(body)))

@@ -51,8 +51,8 @@ impl Harmless {
         names.retain(|name| !(self.declared.contains(name) || is_alone && lock(&self.scopes).contains(name)));
         for name in &names {
             monitor.warn_once(&format!(
-                "the extension `{name}` may hold a transaction that outer middleware commits, so a success whose client leaves has an \
-                 unknown outcome: if it holds one, move its middleware inside this layer; otherwise declare it on this layer with \
+                "the extension `{name}` may hold a transaction that outer middleware commits, so no success is stored, and retries receive \
+                 `outcome-unknown`: if it holds one, move its middleware inside this layer; otherwise declare it on this layer with \
                  `ignore_extensions([{name:?}])`; see \"Middleware outside\" in the documentation of the `idempotency` module"
             ));
         }
