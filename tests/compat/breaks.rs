@@ -30,6 +30,9 @@ pub const DEFAULTS: &[Break] = &[
     allow("a read whose clients have left is dropped", &[".scope(|call| call)", "abandoned reads", "early refreshes"]),
     allow("replicas share a page only within one build", &["starts cold", "build_id"]),
     allow("a partition exempts no undeclared extension", &["partition_by_extension", "loses its hits"]),
+    allow("a success beside an undeclared extension is not stored", &["IdempotencyLayer", "outcome-unknown"]),
+    allow("an expired page replaces no error by default", &["stale_if_error", "original TTL"]),
+    allow("a streamed write keeps its pages uncached", &["rule without targets", "streams its response"]),
 ];
 
 pub fn all() -> impl Iterator<Item = &'static Break> {

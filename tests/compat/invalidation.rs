@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use self::Effect::{Expired, Fallback, Kept, Removed, Settling};
+use self::Effect::{Expired, InDoubt, Kept, Removed, Settling};
 use crate::{
     commands::{Command, Key, Layer, Method, Page, Request, Served, Value},
     fleet::MixedFleet,
@@ -28,8 +28,8 @@ enum Effect {
     Settling,
     /// Served stale until it is refreshed.
     Expired,
-    /// Still replaces an error.
-    Fallback,
+    /// Expired by a write of unknown outcome, which the release may take a second to honour.
+    InDoubt,
 }
 
 /// A way to read a cached result.
@@ -72,19 +72,13 @@ impl Read {
         }
     }
 
-    /// Returns the response of `replica` while its handler fails.
-    async fn during_an_outage(&self, replica: &Replica) -> Served<Page> {
-        let (Self::Page(request) | Self::Variant(request)) = self else { panic!("only pages replace errors") };
-        replica.request(request, &Page { status: 503, ..page(&[], "an error") }).await
-    }
-
     async fn assert_shows(&self, effect: Effect, replica: &Replica) {
         let expected = match effect {
             Kept => ("hit", "old"),
             Removed => ("led", "new"),
             Settling => ("led", "new in a window"),
             Expired => ("stale", "old"),
-            Fallback => return assert_eq!(self.during_an_outage(replica).await.content.body, "old", "{self:?}"),
+            InDoubt => return self.assert_is_current(effect, replica).await,
         };
         let served = self.on(replica, "new").await;
         assert_eq!((&*served.outcome, &*served.content), expected, "{self:?}");
@@ -102,7 +96,7 @@ impl Read {
             Kept => assert_eq!(read().await, "old", "{self:?}"),
             Removed => assert_eq!(read().await, "new", "{self:?}"),
             Settling => assert_eq!(read().await, "new in a window", "{self:?}"),
-            Expired | Fallback => until("new".to_owned(), read).await,
+            Expired | InDoubt => until("new".to_owned(), read).await,
         }
     }
 }
@@ -220,7 +214,7 @@ fn failed_writes() -> Vec<Sample> {
     let layer = &Layer::Rules;
     vec![Sample {
         writes: vec![put(&Layer::Plain, "/failed", 500), put(layer, "/uploads/failed", 500)],
-        results: vec![(get(&Layer::Plain, "/failed"), Fallback), (get(layer, "/files/failed"), Fallback)],
+        results: vec![(get(&Layer::Plain, "/failed"), InDoubt), (get(layer, "/files/failed"), InDoubt)],
     }]
 }
 
@@ -457,15 +451,9 @@ impl MixedFleet<'_> {
         self.assert_writes_reach_both(&expiries()).await;
     }
 
-    /// Fails if the pages of `b` stay fresh after a write has failed on `a`, or no longer replace errors.
+    /// Fails if the pages of `b` stay fresh after a write has failed on `a`.
     pub async fn failed_write_expires_the_pages_of_the_other(&self) {
-        let samples = failed_writes();
-        apply(&samples, &self.b, &self.a).await;
-
-        for (read, _) in results(&samples) {
-            until("stale".to_owned(), async || read.during_an_outage(&self.b).await.outcome).await;
-        }
-        self.assert_effects_on_both(&samples).await;
+        self.assert_writes_reach_both(&failed_writes()).await;
     }
 
     async fn assert_writes_reach_both(&self, samples: &[Sample]) {

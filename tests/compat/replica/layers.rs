@@ -164,6 +164,7 @@ impl Replica {
 
     pub fn idempotency(&self) -> IdempotencyLayer {
         IdempotencyLayer::new(self.redis.clone(), "payments", |head| head.headers.get("x-account").cloned())
+            .ignore_extensions([type_name::<Page>()])
             .lease_ttl(DAY)
             .retention(DECADES)
             .wait_timeout(DAY)

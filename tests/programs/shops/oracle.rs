@@ -99,15 +99,7 @@ impl Oracle<'_> {
 
     /// Returns the window of `docs/invalidation.md` in which a read may still miss a completed write.
     fn excuse(&self, history: &History, write: usize, seen: &Seen) -> Option<&'static str> {
-        let stale = if self.shop.staleness == Staleness::Expire { STALE } else { Duration::ZERO };
-        let continues_series = write.checked_sub(1).is_some_and(|previous| {
-            self.writes[previous].ending.is_unknown()
-                && history.writes[write].0 - history.writes[previous].0 < Duration::from_secs(1)
-        });
         let (name, window) = match self.writes[write].ending {
-            ending if ending.is_unknown() && continues_series => {
-                ("excused: series of failures", Duration::from_secs(1) + stale)
-            }
             Ending::Queued(lag) => ("excused: commit after a 202", Duration::from_millis(2 * lag + 300) + WORK),
             Ending::Status(202) => return None,
             _ if self.shop.staleness == Staleness::Expire => ("excused: expiry", STALE),

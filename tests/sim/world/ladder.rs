@@ -78,8 +78,11 @@ pub fn purge_tags(scenario: &Scenario, written: Page, response: Builder) -> Buil
 /// response names no tags.
 pub fn targets(scenario: &Scenario, written: Page, has_response: bool) -> Vec<Target> {
     let tagged = if has_response { purged_pages(scenario, written) } else { Vec::new() };
-    let reaches_everything = scenario.has(Everything) || scenario.has(DefaultReach) && !scenario.has(MaxAge);
+    let reaches_everything = reaches_everything(scenario);
+    let returns_tags = scenario.has(TagExtensions) && !purged_pages(scenario, written).is_empty();
     let mut targets = match written {
+        // No rule narrows the unknown outcome of a route with `PurgeTags`.
+        _ if reaches_everything && returns_tags && !has_response => vec![Target::Everything],
         Page::Article(_) if scenario.has(Rules) => vec![Target::Lists],
         Page::Favorite(n) if scenario.has(Rules) => vec![Target::Lists, Target::Article(n)],
         // `PurgeTags` counts as a rule.
@@ -90,6 +93,11 @@ pub fn targets(scenario: &Scenario, written: Page, has_response: bool) -> Vec<Ta
     targets.push(Target::Uri(written));
     targets.extend(tagged.into_iter().map(Target::Tag));
     targets
+}
+
+/// Returns whether a write without a rule invalidates all pages.
+pub fn reaches_everything(scenario: &Scenario) -> bool {
+    scenario.has(Everything) || scenario.has(DefaultReach) && !scenario.has(MaxAge)
 }
 
 fn tag_of(scenario: &Scenario, page: Page) -> Option<String> {

@@ -26,12 +26,6 @@ const LOOK: Ms = 10;
 /// The time for which a run continues after its last query.
 const AFTERMATH: Ms = 500;
 
-/// The time within which the layer stops repeating the invalidation of a write of unknown outcome.
-const LAST_REPEAT: Ms = 125_000;
-
-/// The length of the steps in which that time passes. Redis still answers within the timeouts of its clients.
-const STRIDE: usize = 50;
-
 #[derive(Clone, Copy, PartialEq)]
 pub enum Stack {
     WithLayer,
@@ -259,25 +253,11 @@ impl Run {
             }
         }
 
-        log::muted(|| self.outlast_repeats());
-
         let mut leftovers = self.redis.as_ref().map(Redis::leftovers).unwrap_or_default();
         let replicas = self.processes.drain(..).filter_map(|process| process.replica);
         let tasks: usize = log::muted(|| replicas.map(Replica::leftover_tasks).sum());
         leftovers.extend((tasks > 0).then(|| format!("{tasks} tasks")));
 
         History { panics: log::take_panics(), leftovers, ..mem::take(&mut self.world.state().history) }
-    }
-
-    /// Keeps Redis running for the repeated invalidations. Otherwise a task would retry them for ever, and look like a leak.
-    fn outlast_repeats(&mut self) {
-        let is_in_doubt = |request: &Request| request.is_write && request.head.is_none_or(|head| head.status >= 500);
-        if self.redis.is_none() || !self.world.state().history.requests.iter().any(is_in_doubt) {
-            return;
-        }
-        for now in (clock::now()..clock::now() + LAST_REPEAT).step_by(STRIDE) {
-            self.step(now);
-            clock::set(now + STRIDE as Ms);
-        }
     }
 }

@@ -45,6 +45,7 @@ enum Cause {
     UniqueKeys,
     Private,
     LostWriter,
+    BroadFailure,
 }
 
 /// The time after which a silent writer counts as gone, less that between two of its probes.
@@ -53,7 +54,8 @@ const SILENCE: Ms = 14_000;
 pub(super) const LOST_WRITERS: &str = "processes that had written have not reached redis";
 
 /// The words by which a warning names its cause. Any other warning is false.
-const PHRASES: [(&str, Cause); 24] = [
+const PHRASES: [(&str, Cause); 25] = [
+    ("with an unknown outcome has expired all responses", Cause::BroadFailure),
     (LOST_WRITERS, Cause::LostWriter),
     ("has restarted from a snapshot", Cause::Restart),
     ("replicas do not share responses", Cause::NoRedis),
@@ -108,7 +110,9 @@ pub fn check(evidence: &Evidence<'_>, log: &[Line]) -> Vec<Violation> {
         };
         warnings.push((cause, line));
 
-        if let Some(before) = last.insert((process, phrase), at).filter(|before| at - before < QUIET) {
+        // Each route has its own line.
+        let subject = if cause == Cause::BroadFailure { text } else { phrase };
+        if let Some(before) = last.insert((process, subject), at).filter(|before| at - before < QUIET) {
             let is_another =
                 cause == Cause::NoRedis && evidence.outages(process, at..at).any(|it| it.span.start >= before);
             if !evidence.excuses.grant(Excuse::Outage, is_another) {
@@ -221,6 +225,10 @@ fn exists(evidence: &Evidence<'_>, cause: Cause, process: usize, at: Ms) -> bool
             evidence.death(write.process) < at.saturating_sub(SILENCE)
                 || outages.any(|it| it.process.is_some() && length(&it.span) + CATCH_UP >= SILENCE)
         }),
+        Cause::BroadFailure => {
+            let mut writes = evidence.writes.iter().filter(|write| write.process == process);
+            scenario.has(TagExtensions) && writes.any(|write| write.start <= at && evidence.doubted_at(write).is_some())
+        }
         Cause::DiskFails => scenario.has(NoDisk),
         Cause::LacksRules => {
             scenario.has(DefaultReach)

@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, ptr};
 use tower_singleflight::Outcome;
 
 use super::{
-    BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation,
+    BUDGET, CATCH_UP, Evidence, Excuse, Excuse::*, GATHER, LEASE, NOTICE, QUEUED, Symptom, Violation, excuse::when,
     findings::may_invalidate, invalidations::Invalidation, overlap,
 };
 use crate::{
@@ -163,7 +163,7 @@ fn joined_flight(evidence: &Evidence<'_>, execution: &Execution) -> Ms {
     running.map(|other| began(evidence, other)).fold(arrival, Ms::min)
 }
 
-/// Returns whether a write has outdated `first`. Repeats of its invalidation need an excuse.
+/// Returns whether a write has outdated `first`. Its stamp and its open time need an excuse.
 fn is_written(evidence: &Evidence<'_>, first: &Execution, second: &Execution) -> bool {
     let between = began(evidence, first)..=second.start;
     evidence.invalidations(first.page).any(|it| it.repeats.is_none() && is_between(evidence, it, &between))
@@ -202,7 +202,9 @@ fn out_of_reach(evidence: &Evidence<'_>, first: &Execution, second: &Execution) 
     let has_settled = |write: &Invalidation| {
         let retried = evidence.outages(write.process, write.span.end..first.start).map(|it| it.span.end + NOTICE);
         let age = began(evidence, first).saturating_sub(retried.fold(write.span.end, Ms::max));
-        let settled = if is_streaming { first.start + age } else { shared_until(evidence, first, age / 2) };
+        // A stamp leaves less to slow work.
+        let fresh = age.saturating_sub(when(write.repeats.is_some(), first.ended_at().min(second.start) - first.start));
+        let settled = if is_streaming { first.start + fresh } else { shared_until(evidence, first, fresh / 2) };
         write.span.end <= first.start && age < write.window && second.start >= settled
     };
     let invalidations = |repeats| evidence.invalidations(first.page).filter(move |it| it.repeats == repeats);

@@ -2,9 +2,7 @@
 
 use std::{iter::successors, ops::Range};
 
-use super::{
-    BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when, invalidations::GRACE,
-};
+use super::{BUDGET, CATCH_UP, Evidence, Excuse::*, LEASE, QUEUED, Symptom, Violation, excuse::when};
 use crate::{
     clock::{Ms, Time},
     feature::{Feature, Feature::*},
@@ -16,8 +14,8 @@ use crate::{
 /// The time that the replicas take to learn that a shared body has ended.
 const CLOSING: Ms = 1000;
 
-/// What the bound for a commit after a failure or a drop grants beyond twice its delay.
-const AFTER_LATE_COMMIT: Ms = 2000;
+/// The shortest time for which a result is fresh after a write of unknown outcome.
+const MIN_FRESH: Ms = 1000;
 
 /// The time for which a body can be joined after the lifetime that it declares.
 const LATE: Ms = 250;
@@ -55,7 +53,6 @@ pub(super) fn is_undelivered(evidence: &Evidence<'_>, request: &Request, change:
 
     let sent = missed.sent + evidence.round_trips() + when(answer.is_undone(&missed), UNREPLICATED);
     at <= answer.caught_up(&[missed.write.process], missed.sent, sent)
-        || missed.needs_repeat && at <= sent
         || answer.is_lost(&missed, execution.read_at >= Some(change.committed))
 }
 
@@ -76,10 +73,8 @@ struct Missed<'a> {
     is_unknown: bool,
     /// The response was read before the database showed the change, but after the write had committed or ended.
     is_refill: bool,
-    /// The write has expired the page only by the end of a grace, because it continues a series.
-    is_in_series: bool,
-    /// Neither the first invalidation nor its window removes the response, so only a repeat of the schedule can.
-    needs_repeat: bool,
+    /// Neither the invalidation nor its window removes the response, so only the stamp limits it.
+    needs_stamp: bool,
     /// The time of the invalidation that the response must not outlast.
     sent: Ms,
 }
@@ -124,15 +119,10 @@ impl<'a> Answer<'a> {
         let ended = write.ended_at();
         let is_unknown = write.finish() != Some(Finish::Whole);
         let is_refill = execution.read_at >= Some(change.committed.min(ended));
-        let is_in_series = is_unknown && !evidence.starts_series(write, change.page);
 
         let window = evidence.window(write, change.page).unwrap_or(0);
         let is_late = is_refill && (ended < change.committed || change.committed + window < change.visible);
-        // Soft purges have no grace, so a series only skips them.
-        let needs_repeat = is_unknown && (is_late || is_in_series && evidence.scenario.has(Expire));
-        let since = if is_late { ended.max(change.visible) } else { ended };
-        let sent = if needs_repeat { evidence.next_repeat(write.process, change.page, since) } else { ended };
-        Missed { change, write, is_unknown, is_refill, is_in_series, needs_repeat, sent }
+        Missed { change, write, is_unknown, is_refill, needs_stamp: is_unknown && is_late, sent: ended }
     }
 
     /// Returns the symptom if the response should have had a change that it lacks.
@@ -143,7 +133,7 @@ impl<'a> Answer<'a> {
             return None;
         }
         let missed = self.missed(change);
-        let Missed { write, is_unknown, is_refill, is_in_series, needs_repeat, .. } = missed;
+        let Missed { write, is_unknown, is_refill, needs_stamp, .. } = missed;
         // The `purge_all` of an import removes what is older, and opens no window. Only its request does, which expires.
         let is_purged = write.page == Page::Import && !is_refill;
         let only_expires = is_unknown || scenario.has(Expire) && !evidence.is_accepted(write) && !is_purged;
@@ -157,33 +147,29 @@ impl<'a> Answer<'a> {
 
         let lag = change.visible - change.committed;
         let produced = execution.ended_at().min(execution.working().end + LEASE) - execution.start;
-        let settling = 2 * lag + produced + MARGIN + when(is_unknown, GRACE);
-        let graced = produced + MARGIN + GRACE;
+        let settling = 2 * lag + produced + MARGIN + when(is_unknown, MIN_FRESH);
         let delay = change.visible.saturating_sub(write.ended_at());
-        let repeated = write.ended_at() + (2 * delay + AFTER_LATE_COMMIT).max(delay + graced);
-        let in_doubt = match (is_refill, needs_repeat) {
-            (true, true) => repeated.saturating_sub(acknowledged),
-            (true, false) => 0,
-            (false, _) => when(is_in_series, graced),
-        };
+        let shown = write.ended_at() + (2 * delay).max(delay + produced + MIN_FRESH) + MARGIN;
+        let in_doubt = when(needs_stamp, shown.saturating_sub(acknowledged));
 
         let is_kept = is_refill || only_expires;
         let window = evidence.window(write, change.page);
-        let is_covered = window.is_some_and(|window| !is_refill || lag <= window || needs_repeat);
+        let is_covered = window.is_some_and(|window| !is_refill || lag <= window || needs_stamp);
         let is_in_transit = match scenario.near_cache_lag {
             0 => scenario.has(NearCache) || only_expires,
-            _ => is_in_series || only_expires && !self.is_near_hit_with_lag(),
+            _ => only_expires && !self.is_near_hit_with_lag(),
         };
+        let replaces_error = scenario.stale_if_error > 0 && self.replaces_error();
         let allowances = [
             (InTransit, when(is_in_transit || answered.is_none(), evidence.round_trips())),
-            (LateWrite, when(is_refill && !needs_repeat, settling)),
+            (LateWrite, when(is_refill && !needs_stamp, settling)),
             (LateCommit, in_doubt),
             (Outage, self.delivered(&missed, is_kept, answered.is_some()).saturating_sub(acknowledged)),
-            (InsteadOfError, when(is_kept, if self.replaces_error() { FOREVER } else { self.instead_of_wait() })),
+            (InsteadOfError, when(is_kept, if replaces_error { FOREVER } else { self.instead_of_wait() })),
             (UnseenWrite, when(!is_covered || self.is_lost(&missed, is_refill), FOREVER)),
         ];
         (!excuses.cover(request.start - due, &allowances)).then_some(match (is_unknown, is_refill) {
-            (true, true) if needs_repeat => Symptom::OldAfterLateCommit,
+            (true, true) if needs_stamp => Symptom::OldAfterLateCommit,
             (true, _) => Symptom::OldAfterFailedWrite,
             (false, true) => Symptom::OldAfterLag,
             (false, false) => Symptom::OldPage,
@@ -202,7 +188,7 @@ impl<'a> Answer<'a> {
         }
 
         // With a lag, a near hit can only lack a write that has not returned, or that Redis lacks too.
-        let has_waited = is_answered && !missed.is_in_series && !missed.needs_repeat && !is_undone;
+        let has_waited = is_answered && !missed.needs_stamp && !is_undone;
         let both = [write.process, request.process];
         let processes = if has_waited && self.is_near_hit_with_lag() { &both[..1] } else { &both };
         let caught_up = self.caught_up(processes, sending.start, sending.end + when(is_undone, UNREPLICATED));
@@ -272,11 +258,11 @@ impl<'a> Answer<'a> {
     /// Returns whether the writer has died before Redis had its invalidation, or Redis has lost the window before a refill.
     fn is_lost(&self, missed: &Missed<'_>, is_refill: bool) -> bool {
         let Self { evidence, execution, .. } = *self;
-        let Missed { write, sent, needs_repeat, .. } = *missed;
+        let Missed { write, sent, .. } = *missed;
         let arrived = sent + evidence.round_trips();
         let retried = self.caught_up(&[write.process], sent, arrived + when(self.is_undone(missed), UNREPLICATED));
         evidence.death(write.process) <= arrived.max(retried)
-            || is_refill && !needs_repeat && evidence.has_fault(Feature::loses_data, sent..execution.ended_at(), 0)
+            || is_refill && evidence.has_fault(Feature::loses_data, sent..execution.ended_at(), 0)
     }
 
     /// Returns whether the handler has failed for this page, and has had no chance since to show that it works again.
