@@ -4,9 +4,7 @@ use std::{future::ready, pin::Pin, sync::Arc, time::Duration};
 
 use super::{
     AtHand, BackendError, Begin, Fence, Found, KeptLease, LeaderSign, Owner, Record, Renewed, Tag, Watch,
-    outage::OutageCache,
-    permits::{PermitStore, ReportCarrier},
-    transport::Transport,
+    outage::OutageCache, permits::PermitStore, transport::Transport,
 };
 use crate::{
     key::Key,
@@ -130,11 +128,6 @@ pub trait Extras: Send + Sync + 'static {
 
     /// Returns the store for execution permits. Without one, a limit applies per process.
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
-        None
-    }
-
-    /// Returns the way to send a report with the begin of this key, or with its record, if that would not delay the report.
-    fn report_carrier(&self, key: &Key, record: Option<&Record>) -> Option<&dyn ReportCarrier> {
         None
     }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     call::{Call, CallKind},
-    limiter::{CarriedReport, ExecutionPermit, Limiter, Turn},
+    limiter::{ExecutionPermit, Limiter, Turn},
 };
 use crate::protocol::{
     flight::Uncoordinated,
@@ -114,11 +114,6 @@ impl Queueing {
 
     pub(super) fn has_queue(&self) -> bool {
         self.limiter.has_queue()
-    }
-
-    /// Returns a report that asks for the permit of this work together with its lease.
-    pub(super) fn report_with_begin(&self) -> Option<Box<CarriedReport>> {
-        (self.priority == Priority::Client).then(|| self.limiter.report_with_begin(self.arrival))?
     }
 
     /// Returns whether a flight of another replica that has ended after this time was probably still queued: it was parked, or its clients

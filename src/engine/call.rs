@@ -46,12 +46,6 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
-    /// Returns whether the reports for its permit may travel with its flight. A group's codec can be slow, and the permit would be idle
-    /// while a value is decoded or encoded.
-    pub(super) fn carries_reports(self) -> bool {
-        self.is_request()
-    }
-
     pub(crate) fn is_strict(self) -> bool {
         matches!(self, Self::Strict | Self::Job | Self::WarmUp)
     }

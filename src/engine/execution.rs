@@ -22,7 +22,7 @@ use super::{
     budget::Budget,
     in_caller::{HeadSignal, Stopped},
     local_flight::LocalFlight,
-    permit_slot::FlightPermit,
+    permit_slot::PermitSlot,
     relay::Relay,
     waiter::Waiter,
     window::Window,
@@ -52,7 +52,7 @@ pub(super) struct Execution<T> {
     pub(super) marks: Option<Box<Marks>>,
     /// Set when the work has answered its caller, which may still use it.
     pub(super) head: Arc<HeadSignal>,
-    pub(super) permit: Option<FlightPermit>,
+    pub(super) permit: Option<Arc<PermitSlot>>,
     /// Its caller has received another result, and falls back to this execution if it cannot use that result.
     pub(super) may_be_awaited: bool,
 }
@@ -81,7 +81,7 @@ pub(super) struct Ended<T> {
 impl<T: Send + 'static> Execution<T> {
     /// Returns whether `max_executions` bounds this work. Cancelling it would then free no permit, because its query runs on.
     pub(super) fn has_permit(&self) -> bool {
-        self.permit.as_ref().is_some_and(FlightPermit::is_bounded)
+        self.permit.as_ref().is_some_and(|slot| slot.is_bounded())
     }
 
     /// Lets the work end for its own caller only, because the flight has a result. Without the caller, it needs a place in

@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::pending,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -20,14 +20,14 @@ use super::{patience::within_budget, usual_times::UsualTimes};
 use crate::{
     backend::{
         AnyBackend,
-        permits::{PermitStore, Piggyback},
+        permits::PermitStore,
         transport::{Arrival, Port},
     },
     key::Key,
     monitor::{Holder, LimitMonitor, LimitUsage},
     protocol::{
         flight::Uncoordinated,
-        permits::{Delivery, Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
+        permits::{Demand, Grant, Lane, Leases, Priority, Reply, Report, Share, Ticket},
         time::{self, Local},
     },
     sync::lock,
@@ -64,8 +64,7 @@ struct State {
 }
 
 enum Task {
-    /// With the number of its port.
-    Running(u64),
+    Running,
     /// With the port of the last task, whose number is this replica's name in the pool.
     Stopped(Option<Port>),
 }
@@ -85,16 +84,6 @@ pub(crate) struct ExecutionPermit {
     taken_at: Instant,
     /// It is beyond the limit.
     pub(super) is_overdrawn: bool,
-    /// A flight sends the report of its return, or calls [`Limiter::flush`].
-    pub(super) is_reported_by_flight: bool,
-}
-
-/// A report that a request of a flight carries. Dropping it passes the outcome to the limiter.
-pub(super) struct CarriedReport {
-    limiter: Arc<Limiter>,
-    pub(super) piggyback: Piggyback,
-    /// The store has answered the request, with the report or without.
-    pub(super) is_answered: bool,
 }
 
 impl Limiter {
@@ -168,46 +157,13 @@ impl Limiter {
     /// Returns a permit beyond the limit, for work that runs in any case.
     pub(crate) fn overdraw(self: &Arc<Self>) -> ExecutionPermit {
         self.0.change(|state, _| state.share.overdraw());
-        ExecutionPermit {
-            limiter: Arc::clone(self),
-            taken_at: Instant::now(),
-            is_overdrawn: true,
-            is_reported_by_flight: false,
-        }
+        ExecutionPermit { limiter: Arc::clone(self), taken_at: Instant::now(), is_overdrawn: true }
     }
 
     /// Like [`overdraw`](Self::overdraw), for work that has left the queue for this reason.
     pub(crate) fn skip_queue(self: &Arc<Self>, reason: Uncoordinated) -> ExecutionPermit {
         self.0.monitor.skipped(reason.label());
         self.overdraw()
-    }
-
-    /// See [`Share::report_with_begin`].
-    pub(super) fn report_with_begin(self: &Arc<Self>, since: Instant) -> Option<Box<CarriedReport>> {
-        self.carry(|share, now| share.report_with_begin(now, self.0.local(since)))
-    }
-
-    /// See [`Share::report_with_result`].
-    pub(super) fn report_with_result(self: &Arc<Self>) -> Option<Box<CarriedReport>> {
-        self.carry(Share::report_with_result)
-    }
-
-    fn carry(
-        self: &Arc<Self>,
-        report: impl FnOnce(&mut Share, time::Instant<Local>) -> Option<Report>,
-    ) -> Option<Box<CarriedReport>> {
-        let mut state = lock(&self.0.state);
-        let Task::Running(port) = state.task else { return None };
-        let report = report(&mut state.share, self.0.local(Instant::now()))?;
-        let piggyback = Piggyback { limit: self.0.key.clone(), port, report, reply: OnceLock::new() };
-        Some(Box::new(CarriedReport { limiter: Arc::clone(self), piggyback, is_answered: false }))
-    }
-
-    /// Lets the task send a report that no flight has carried.
-    pub(super) fn flush(&self) {
-        if lock(&self.0.state).needs_task() {
-            self.0.changed.notify_one();
-        }
     }
 
     /// Starts the task, unless it runs or there is no runtime yet.
@@ -218,7 +174,7 @@ impl Limiter {
         let Some(store) = backend.extras().permit_store() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let port = port.take().unwrap_or_else(|| store.port());
-        state.task = Task::Running(port.address.port);
+        state.task = Task::Running;
 
         // A runtime that is shutting down drops the task immediately, which takes the lock.
         drop(state);
@@ -239,14 +195,6 @@ impl Drop for Limiter {
 impl fmt::Debug for Limiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Limiter").field(&lock(&self.0.state).share.limit()).finish()
-    }
-}
-
-impl Drop for CarriedReport {
-    fn drop(&mut self) {
-        let missing = if self.is_answered { Delivery::Skipped } else { Delivery::Unknown };
-        let delivery = self.piggyback.reply.take().map_or(missing, Delivery::Applied);
-        self.limiter.0.change(|state, now| state.share.piggyback_ended(now, self.piggyback.report.seq, delivery));
     }
 }
 
@@ -297,15 +245,6 @@ impl Member {
 
     /// Changes the state, and wakes the admitted waiters and the task.
     fn change<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> R {
-        let (result, needs_task) = self.apply(change);
-        if needs_task {
-            self.changed.notify_one();
-        }
-        result
-    }
-
-    /// Like [`change`](Self::change), but only returns whether the task should wake.
-    fn apply<R>(&self, change: impl FnOnce(&mut State, time::Instant<Local>) -> R) -> (R, bool) {
         let mut state = lock(&self.state);
         let now = self.local(Instant::now());
         let result = change(&mut state, now);
@@ -315,7 +254,7 @@ impl Member {
         let admitted: Vec<_> =
             std::iter::from_fn(|| share.poll_admitted()).filter_map(|ticket| waiters.remove(&ticket)).collect();
         // Without the task, the runtime has ended, which is no failure of the store.
-        let alone = if matches!(task, Task::Running(_)) { share.alone() } else { None };
+        let alone = if matches!(task, Task::Running) { share.alone() } else { None };
         // Under the lock, so that two changes cannot be reported in the wrong order.
         self.monitor.set(LimitUsage {
             limit: share.limit(),
@@ -332,7 +271,10 @@ impl Member {
             // A turn that is being dropped returns the permit itself.
             let _ = waiter.send(());
         }
-        (result, needs_task)
+        if needs_task {
+            self.changed.notify_one();
+        }
+        result
     }
 
     /// Sends a report. Queued work waits for its reply no longer than other callers wait for the store.
@@ -439,12 +381,7 @@ impl Future for Turn {
         self.has_permit = true;
         let taken_at = Instant::now();
         self.limiter.0.monitor.waited(taken_at - self.queued_at);
-        Poll::Ready(ExecutionPermit {
-            limiter: Arc::clone(&self.limiter),
-            taken_at,
-            is_overdrawn: false,
-            is_reported_by_flight: false,
-        })
+        Poll::Ready(ExecutionPermit { limiter: Arc::clone(&self.limiter), taken_at, is_overdrawn: false })
     }
 }
 
@@ -473,13 +410,9 @@ impl ExecutionPermit {
 impl Drop for ExecutionPermit {
     fn drop(&mut self) {
         let member = &self.limiter.0;
-        let (can_piggyback, needs_task) = member.apply(|state, now| {
+        member.change(|state, now| {
             state.share.note_work(now.since(member.local(self.taken_at)));
             state.share.release(now);
-            state.share.can_piggyback(now)
         });
-        if needs_task && !(can_piggyback && self.is_reported_by_flight) {
-            member.changed.notify_one();
-        }
     }
 }

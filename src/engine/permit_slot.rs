@@ -49,14 +49,7 @@ struct SlotState {
     waits: usize,
     /// The work needs no permit any more.
     is_over: bool,
-    /// A [`FlightPermit`] exists whose flight may carry the report.
-    is_reported_by_flight: bool,
 }
-
-/// The permit of work whose flight waits for its result, and can report the return of the permit together with that result.
-///
-/// Dropping it sends the report separately, if it is still due.
-pub(super) struct FlightPermit(Arc<PermitSlot>);
 
 /// Ends the use of a slot's permit when it is dropped.
 pub(super) struct PermitGuard {
@@ -113,7 +106,8 @@ impl PermitSlot {
         !self.is_overdrawn && !lock(&self.state).is_over
     }
 
-    fn end(&self) -> Option<ExecutionPermit> {
+    /// Ends the work's need for a permit, and returns the one that it has.
+    pub(super) fn end(&self) -> Option<ExecutionPermit> {
         let mut state = lock(&self.state);
         state.holder = None;
         state.is_over = true;
@@ -148,16 +142,10 @@ impl PermitGuard {
             started: None,
             waits: 0,
             is_over: false,
-            is_reported_by_flight: false,
         });
         let slot = Arc::new(PermitSlot { limiter, is_overdrawn, state, outer: innermost.take() });
         *innermost = Some(Arc::clone(&slot));
         Self { slot }
-    }
-
-    pub(super) fn for_flight(&self, carries_report: bool) -> FlightPermit {
-        lock(&self.slot.state).is_reported_by_flight = carries_report;
-        FlightPermit(Arc::clone(&self.slot))
     }
 
     /// Runs the work. After `max_work` it counts as hanging, and others may use its permit.
@@ -167,11 +155,9 @@ impl PermitGuard {
 
         let mut work = pin!(work);
         if let Ok(output) = timeout(max_work, &mut work).await {
-            // Under the lock, so that the flight cannot leave in between, and the report stay unsent.
             let mut state = lock(&self.slot.state);
             state.is_over = true;
-            if let Some(mut permit) = state.permit.take() {
-                permit.is_reported_by_flight = state.is_reported_by_flight;
+            if let Some(_permit) = state.permit.take() {
                 self.slot.limiter.usual_times().finished(state.name, started, Instant::now());
             }
             return output;
@@ -185,27 +171,6 @@ impl PermitGuard {
 impl Drop for PermitGuard {
     fn drop(&mut self) {
         if thread::panicking() { drop(self.slot.end()) } else { self.slot.abandon() }
-    }
-}
-
-impl FlightPermit {
-    pub(super) fn release(&self) {
-        drop(self.0.end());
-    }
-
-    pub(super) fn is_bounded(&self) -> bool {
-        self.0.is_bounded()
-    }
-
-    pub(super) fn limiter(&self) -> &Arc<Limiter> {
-        &self.0.limiter
-    }
-}
-
-impl Drop for FlightPermit {
-    fn drop(&mut self) {
-        lock(&self.0.state).is_reported_by_flight = false;
-        self.0.limiter.flush();
     }
 }
 

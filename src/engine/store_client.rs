@@ -5,20 +5,16 @@ use std::{mem, pin::Pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    admission::Queueing,
     answer::{MissedRead, StoredValue},
     execution::Ended,
-    limiter::CarriedReport,
     local_flight::AskedLease,
     patience::within_budget,
-    permit_slot::FlightPermit,
     retries::{flush_key, flush_purges},
 };
 use crate::{
     backend::{
         AnyBackend, Backoff, Begin, Completed, ErrorKind, Fence, Found, Handover, LeaderSign, Lifetimes, Owner,
         Provenance, Reason, Record, Renewed, Subject, Superseded, Tags, Uncacheable, Use, Watch, WriteNumber,
-        transport::Sent,
     },
     codec::Codec,
     key::Key,
@@ -56,10 +52,6 @@ pub(super) struct StoreClient<T> {
     pub(super) leader: Option<LeaderSign>,
     /// The read that the first caller has sent before the flight. The first begin continues from there.
     pub(super) miss: Option<MissedRead>,
-    /// The work whose permit the next begin asks for.
-    pub(super) expected_work: Option<Box<Queueing>>,
-    /// The permit of the work that has just ended.
-    pub(super) returned_permit: Option<FlightPermit>,
 }
 
 /// The answer of the store.
@@ -69,12 +61,20 @@ pub(super) enum StoreReply<T> {
         begun: Result<Begun, Unanswered>,
         value: Option<StoredValue<T>>,
         watch: Option<Watch>,
-        report: Option<Box<CarriedReport>>,
     },
     /// The followed flight still runs. Without a watch, the previous watch stays valid.
-    Checked { attempt: Attempt, fence: Fence, leader: LeaderSign, watch: Option<Watch> },
+    Checked {
+        attempt: Attempt,
+        fence: Fence,
+        leader: LeaderSign,
+        watch: Option<Watch>,
+    },
     /// A hedge that is granted has a watch, unless the store has no say.
-    Hedged { attempt: Attempt, is_granted: Option<bool>, watch: Option<Watch> },
+    Hedged {
+        attempt: Attempt,
+        is_granted: Option<bool>,
+        watch: Option<Watch>,
+    },
     /// The end of a request that the flight does not wait for.
     Sent,
     /// A reply that only the protocol needs.
@@ -170,8 +170,6 @@ impl<T: Send + 'static> StoreClient<T> {
             refreshes: Fence::NONE,
             leader: None,
             miss: None,
-            expected_work: None,
-            returned_permit: None,
         }
     }
 
@@ -214,7 +212,6 @@ impl<T: Send + 'static> StoreClient<T> {
     ) -> StoreFuture<T> {
         let owner = self.owner(attempt);
         let lease = self.stretched().first_lease;
-        let expected_work = self.expected_work.take();
         let request = BeginRequest {
             backend: self.backend.clone(),
             codec: Arc::clone(&self.codec),
@@ -222,7 +219,6 @@ impl<T: Send + 'static> StoreClient<T> {
             attempt,
             has_job_caller: self.has_job_caller,
             begin: Begin { owner, lease, followed, refreshes: self.refreshes, expects_record },
-            expected_work: if self.refreshes == Fence::NONE { expected_work } else { None },
         };
         let max_work = self.timing.max_work;
         let miss = self.miss.take();
@@ -269,7 +265,7 @@ impl<T: Send + 'static> StoreClient<T> {
                 Ok(None) => return begin.await,
                 Err(_) => (Err(Unanswered::default()), None, None),
             };
-            StoreReply::Begun { attempt, begun, value, watch, report: None }
+            StoreReply::Begun { attempt, begun, value, watch }
         })
     }
 
@@ -423,12 +419,9 @@ impl<T: Send + 'static> StoreClient<T> {
         let first_lease = self.timing.first_lease;
         let is_error = ended.error.is_some();
         let has_stand_in = ended.error.as_ref().is_some_and(|error| error.is::<StoredValue<T>>());
-        let report = self.returned_permit.as_ref().zip(record.as_ref()).and_then(|(permit, record)| {
-            backend.extras().report_carrier(&key, Some(record)).and_then(|_| permit.limiter().report_with_result())
-        });
         Box::pin(async move {
             let reason = match record {
-                Some(record) => match store(&backend, &key, owner, fence, record, report).await {
+                Some(record) => match backend.complete(&key, owner, fence, record).await {
                     // The store may have no memory for the value. Other replicas must not wait for it.
                     Err(error) if error.kind() == ErrorKind::Refused => Reason::Abandon,
                     completed => {
@@ -463,23 +456,6 @@ impl<T: Send + 'static> StoreClient<T> {
     }
 }
 
-/// Stores a record, together with a report if there is one.
-fn store<'a>(
-    backend: &'a AnyBackend,
-    key: &'a Key,
-    owner: Owner,
-    fence: Fence,
-    record: Record,
-    report: Option<Box<CarriedReport>>,
-) -> Sent<'a, Completed> {
-    match report.and_then(|report| Some((backend.extras().report_carrier(key, Some(&record))?, report))) {
-        Some((carrier, report)) => {
-            Box::pin(async move { carrier.complete(key, owner, fence, record, &report.piggyback).await })
-        }
-        None => backend.complete(key, owner, fence, record),
-    }
-}
-
 /// A begin on its way to the store.
 struct BeginRequest<T> {
     backend: AnyBackend,
@@ -488,12 +464,11 @@ struct BeginRequest<T> {
     attempt: Attempt,
     has_job_caller: bool,
     begin: Begin,
-    expected_work: Option<Box<Queueing>>,
 }
 
 impl<T: 'static> BeginRequest<T> {
     fn unanswered(&self, failure: Unanswered) -> StoreReply<T> {
-        StoreReply::Begun { attempt: self.attempt, begun: Err(failure), value: None, watch: None, report: None }
+        StoreReply::Begun { attempt: self.attempt, begun: Err(failure), value: None, watch: None }
     }
 
     /// Returns `false` if the caller's own read is still unanswered, or if a failed write of the key cannot be sent first.
@@ -518,13 +493,7 @@ impl<T: 'static> BeginRequest<T> {
             let value = (!self.awaits_purge(&found.tags, sent))
                 .then(|| decode_for(self.has_job_caller, &*self.codec, &found))??;
             let begun = if found.is_fresh() { Begun::Hit(found.info()) } else { Begun::Stale(found.info()) };
-            Some(StoreReply::Begun {
-                attempt: self.attempt,
-                begun: Ok(begun),
-                value: Some(value),
-                watch: None,
-                report: None,
-            })
+            Some(StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value: Some(value), watch: None })
         };
 
         if self.begin.refreshes == Fence::NONE
@@ -547,21 +516,12 @@ impl<T: 'static> BeginRequest<T> {
         let Self { backend, key, .. } = self;
         let mut has_invalidated = false;
         let mut has_led = false;
-        let carried = self
-            .expected_work
-            .as_ref()
-            .and_then(|work| Some((backend.extras().report_carrier(key, None)?, work.report_with_begin()?)));
-        let (carrier, mut report) = carried.unzip();
         loop {
             let mut value = None;
             let mut watch = None;
             let mut job_tags = None;
             let job = self.has_job_caller.then(|| backend.extras().begin_job(key, self.begin)).flatten();
-            let begun = job.unwrap_or_else(|| match carrier.zip(report.as_ref()) {
-                Some((carrier, report)) => carrier.begin(key, self.begin, &report.piggyback),
-                None => backend.begin(key, self.begin),
-            });
-            let mut begun = match begun.await {
+            let mut begun = match job.unwrap_or_else(|| backend.begin(key, self.begin)).await {
                 Ok(begun) => begun.map(
                     |found| {
                         value = decode_for(self.has_job_caller, &*self.codec, &found);
@@ -622,8 +582,7 @@ impl<T: 'static> BeginRequest<T> {
                 Begun::Lead { previous, .. } if value.is_none() => *previous = None,
                 _ => {}
             }
-            report.iter_mut().for_each(|report| report.is_answered = true);
-            return StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value, watch, report };
+            return StoreReply::Begun { attempt: self.attempt, begun: Ok(begun), value, watch };
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tower_singleflight::protocol::{
-    permits::{Delivery, Grant, Lane, Leases, Pool, Priority, Reply, Report, Share, Ticket},
+    permits::{Grant, Lane, Leases, Pool, Priority, Reply, Report, Share, Ticket},
     time::Instant,
 };
 
@@ -97,13 +97,11 @@ struct Scenario {
     slow_for: u64,
     /// The store hangs in the outage, instead of refusing connections.
     hangs: bool,
-    /// Reports travel with the requests of flights where they can.
-    piggybacks: bool,
 }
 
 impl Scenario {
     fn new(replicas: Vec<Replica>, work: u64) -> Self {
-        Self { limit: 20, replicas, work, slow_for: 8 * SECOND, hangs: true, piggybacks: true }
+        Self { limit: 20, replicas, work, slow_for: 8 * SECOND, hangs: true }
     }
 
     /// The first replica is slow and busy. Each other one may be fast, and may have less traffic or none.
@@ -122,7 +120,7 @@ impl Scenario {
         }
 
         let work = [5, 20, 60, 200][random.random_range(0..4)] * MS;
-        Self { limit, hangs: random.random(), piggybacks: random.random(), ..Self::new(replicas, work) }
+        Self { limit, hangs: random.random(), ..Self::new(replicas, work) }
     }
 
     fn shares(&self, seed: u64) -> Vec<u64> {
@@ -146,22 +144,14 @@ impl Replica {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Way {
-    Alone,
-    /// With the time at which its client has arrived.
-    WithBegin(u64),
-    WithResult,
-}
-
 enum Event {
     Wake,
     Arrive,
     Leave(Ticket),
     Finish,
-    Execute(Report, Way),
+    Execute(Report),
     Late,
-    Reply(u64, Way, Option<Reply>),
+    Reply(Option<Reply>),
     Deliver(Grant),
 }
 
@@ -218,44 +208,28 @@ impl<'a> Fleet<'a> {
 
     fn handle(&mut self, at: usize, event: Event) {
         let now = Instant::from_micros(self.now);
-        let Scenario { piggybacks, hangs, ref replicas, .. } = *self.scenario;
+        let Scenario { hangs, ref replicas, .. } = *self.scenario;
         let share = &mut self.shares[at];
         match event {
             Event::Wake => {}
             Event::Arrive => {
-                match piggybacks.then(|| share.report_with_begin(now, now)).flatten() {
-                    Some(report) => self.send(at, report, Way::WithBegin(self.now)),
-                    None => self.enqueue(at, self.now),
-                }
+                self.enqueue(at, self.now);
                 let gap = -(1.0 - self.random.random::<f64>()).ln() * (SECOND / replicas[at].rate) as f64;
                 if self.now + (gap as u64) < replicas[at].traffic.end {
                     self.schedule(gap as u64, at, Event::Arrive);
                 }
             }
             Event::Leave(ticket) => _ = share.cancel(now, ticket),
-            Event::Finish => {
-                share.release(now);
-                if let Some(report) = piggybacks.then(|| share.report_with_result(now)).flatten() {
-                    self.send(at, report, Way::WithResult);
-                }
-            }
-            Event::Execute(report, way) if self.now < OUTAGE => {
+            Event::Finish => share.release(now),
+            Event::Execute(report) if self.now < OUTAGE => {
                 let (reply, messages) = self.pool.report(Instant::from_micros(self.now), at, &report, |_| None);
-                self.transmit(at, Event::Reply(report.seq, way, Some(reply)));
+                self.transmit(at, Event::Reply(Some(reply)));
                 messages.into_iter().for_each(|(to, grant)| self.transmit(to, Event::Deliver(grant)));
             }
-            Event::Execute(_, Way::Alone) if hangs => self.schedule(BUDGET, at, Event::Late),
-            Event::Execute(report, way) => {
-                self.schedule(if hangs { BUDGET } else { 0 }, at, Event::Reply(report.seq, way, None));
-            }
+            Event::Execute(_) if hangs => self.schedule(BUDGET, at, Event::Late),
+            Event::Execute(_) => self.schedule(0, at, Event::Reply(None)),
             Event::Late => share.reply_is_late(now),
-            Event::Reply(_, Way::Alone, reply) => share.replied(now, reply),
-            Event::Reply(seq, way, reply) => {
-                if let Way::WithBegin(arrival) = way {
-                    self.enqueue(at, arrival);
-                }
-                self.shares[at].piggyback_ended(now, seq, reply.map_or(Delivery::Unknown, Delivery::Applied));
-            }
+            Event::Reply(reply) => share.replied(now, reply),
             Event::Deliver(grant) => share.granted(now, grant),
         }
     }
@@ -267,7 +241,7 @@ impl<'a> Fleet<'a> {
             self.schedule(work, at, Event::Finish);
         }
         if let Some(report) = self.shares[at].poll_report(Instant::from_micros(self.now)) {
-            self.send(at, report, Way::Alone);
+            self.transmit(at, Event::Execute(report));
         }
         if let Some(due) = self.shares[at].poll_timeout().map(|due| due.as_micros())
             && due != self.wakes_at[at]
@@ -281,10 +255,6 @@ impl<'a> Fleet<'a> {
         let [now, since] = [self.now, arrival].map(Instant::from_micros);
         let ticket = self.shares[at].enqueue(now, Priority::Client, Lane::Miss, since);
         self.schedule(CLIENT_TIMEOUT, at, Event::Leave(ticket));
-    }
-
-    fn send(&mut self, at: usize, report: Report, way: Way) {
-        self.transmit(at, Event::Execute(report, way));
     }
 
     /// Schedules an event after half a round trip of this replica, with jitter.

@@ -2,9 +2,7 @@
 
 use std::{thread, time::Instant};
 
-use axum::{Router, body::Body, http::Request, routing::get};
-use tower::ServiceExt;
-use tower_singleflight::{Group, SingleflightLayer, backend::Backend};
+use tower_singleflight::{Group, backend::Backend};
 
 use crate::log::Log;
 use crate::support::{
@@ -102,28 +100,4 @@ async fn blocked_runtime_keeps_its_leases() {
         }
     }
     assert!(shards.refused() > 0);
-}
-
-/// Fails if a miss loses its lease or its result because the key of the permits is in another slot, or if each miss tries that again.
-#[tokio::test]
-async fn reports_travel_alone_after_one_refusal() {
-    let server = Server::start_with(&[]);
-    let shards = Shards::start(server.port());
-    let redis = patient(APP).connect(&format!("redis://127.0.0.1:{}", shards.port())).await.unwrap();
-    let job = Job::quick();
-    let page = job.clone();
-    let layer = SingleflightLayer::new(redis.clone(), "test").ttl(LONG).max_executions(1);
-    let app = Router::new().route("/{page}", get(move || page.run())).layer(layer);
-    let assert_runs_once = async || {
-        let before = job.runs();
-        for _ in 0..2 {
-            app.clone().oneshot(Request::get(format!("/{before}")).body(Body::empty()).unwrap()).await.unwrap();
-            redis.drain(PATIENCE).await;
-        }
-        assert_eq!(job.runs(), before + 1);
-        shards.refused()
-    };
-
-    until(true, async || assert_runs_once().await > 0).await;
-    assert_eq!(assert_runs_once().await, 1);
 }

@@ -33,8 +33,6 @@ struct Setup {
     work: [u8; 2],
     /// Until then, time passes whatever is on its way.
     horizon: u64,
-    /// Reports travel with the requests of flights where they can.
-    piggybacks: bool,
     /// The first replica starts with a kept permit, and the work of the second holds all others.
     has_kept: bool,
     faults: &'static [Fault],
@@ -60,8 +58,6 @@ enum Action {
     Arrive(usize),
     Finish(usize),
     Execute(usize),
-    /// A begin finds a record or a leader, so the store leaves out its report.
-    Skip(usize),
     Reply(usize),
     Deliver(usize),
     /// A second passes.
@@ -74,22 +70,12 @@ enum Action {
 enum Event {
     ByReply,
     ByMessage,
-    WithLease,
     /// A permit has passed to the next waiter of its replica without a round trip.
     Locally,
     /// The same, after the permit was idle.
     Kept,
     Alone,
     AfterCrash,
-}
-
-/// How a report travels.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Way {
-    Alone,
-    /// With the time at which its client has arrived.
-    WithBegin(u64),
-    WithResult,
 }
 
 #[derive(Clone, Hash)]
@@ -108,10 +94,9 @@ struct World {
     pool: Pool<usize>,
     /// `None` after a crash.
     replicas: [Option<Replica>; 2],
-    /// Each with its sender, and its way as long as the sender waits for the reply.
-    reports: Air<(usize, Report, Option<Way>)>,
-    /// Each with the number and the way of its report.
-    replies: Air<(usize, u64, Way, Reply)>,
+    /// Each with its sender, and whether that still waits for the reply.
+    reports: Air<(usize, Report, bool)>,
+    replies: Air<(usize, Reply)>,
     messages: Air<(usize, Grant)>,
     has_fault_left: bool,
     /// The store has lost track of running work: a lease has ended, the data is gone, or a replica has done without it.
@@ -122,18 +107,6 @@ impl Replica {
     fn enqueue(&mut self, now: u64, arrival: u64) {
         let [now, arrival] = [now, arrival].map(Instant::from_micros);
         self.waiting.push(self.share.enqueue(now, Priority::Client, Lane::Miss, arrival));
-    }
-
-    /// Handles the reply to a report, or its failure. After a begin, the work needs a permit in both cases.
-    fn receive(&mut self, now: u64, seq: u64, way: Way, reply: Option<Reply>) {
-        if let Way::WithBegin(arrival) = way {
-            self.enqueue(now, arrival);
-        }
-        let now = Instant::from_micros(now);
-        match way {
-            Way::Alone => self.share.replied(now, reply),
-            _ => self.share.piggyback_ended(now, seq, reply.map_or(Delivery::Unknown, Delivery::Applied)),
-        }
     }
 }
 
@@ -192,19 +165,16 @@ impl World {
     }
 
     fn execute(&mut self, number: usize) {
-        let (from, report, way) = self.reports.0.remove(number);
+        let (from, report, is_awaited) = self.reports.0.remove(number);
         let has_lapsed = |replica: &Replica| replica.running > 0 && self.now - replica.reported >= 2 * S;
         let has_lapsed = self.living().any(|(_, replica)| has_lapsed(replica));
         self.is_blind |= has_lapsed;
 
         let (reply, messages) = self.pool.report(Instant::from_micros(self.now), from, &report, |_| None);
         messages.into_iter().for_each(|message| self.messages.push(message));
-        if let Some((replica, way)) = self.replicas[from].as_mut().zip(way) {
-            // A piggybacked report can be overtaken, and the pool then ignores it.
-            if reply.grant.seq == report.seq {
-                replica.reported = self.now;
-            }
-            self.replies.push((from, report.seq, way, reply));
+        if is_awaited && let Some(replica) = &mut self.replicas[from] {
+            replica.reported = self.now;
+            self.replies.push((from, reply));
         }
     }
 
@@ -242,7 +212,7 @@ impl World {
                 Some(Mutation::HidesKept) => report.held = replica.running,
                 _ => {}
             }
-            self.reports.push((at, report, Some(Way::Alone)));
+            self.reports.push((at, report, true));
         }
         let running: u64 = self.living().map(|(_, replica)| replica.running).sum();
         Broken::unless(running <= setup.limit || self.is_blind, "P1", "the fleet exceeds its limit")
@@ -262,15 +232,10 @@ impl Model for World {
             actions.extend((replica.running > 0).then_some(Action::Finish(at)));
         }
         actions.extend((0..self.reports.0.len()).map(Action::Execute));
-        let reports = |has: fn(Way) -> bool| {
-            (0..self.reports.0.len()).filter(move |number| self.reports.0[*number].2.is_some_and(has))
-        };
-        actions.extend(reports(|way| matches!(way, Way::WithBegin(_))).map(Action::Skip));
         actions.extend((0..self.replies.0.len()).map(Action::Reply));
         actions.extend((0..self.messages.0.len()).map(Action::Deliver));
 
-        let waits = self.living().any(|(_, replica)| !replica.waiting.is_empty())
-            || reports(|way| way != Way::Alone).count() > 0;
+        let waits = self.living().any(|(_, replica)| !replica.waiting.is_empty());
         if waits && (actions.is_empty() || self.now < S + setup.horizon * S) {
             actions.push(Action::Wait);
         }
@@ -278,8 +243,9 @@ impl Model for World {
         for fault in faults {
             let targets: Vec<_> = match fault {
                 Fault::LoseMessage => (0..self.messages.0.len()).collect(),
-                Fault::GiveUp => reports(|_| true).collect(),
-                Fault::Late => reports(|way| way == Way::Alone).collect(),
+                Fault::GiveUp | Fault::Late => {
+                    (0..self.reports.0.len()).filter(|number| self.reports.0[*number].2).collect()
+                }
                 Fault::Crash | Fault::Flush => vec![0],
                 Fault::Leave => {
                     self.living().filter(|(_, replica)| !replica.waiting.is_empty()).map(|(at, _)| at).collect()
@@ -294,43 +260,18 @@ impl Model for World {
         let now = Instant::from_micros(self.now);
         self.has_fault_left &= !matches!(action, Action::Fault(..));
         match action {
-            Action::Arrive(at) => {
-                let mut carried = None;
-                self.change((setup, trail), at, Event::Kept, |replica| {
-                    replica.to_arrive -= 1;
-                    carried = setup.piggybacks.then(|| replica.share.report_with_begin(now, now)).flatten();
-                    if carried.is_none() {
-                        replica.enqueue(now.as_micros(), now.as_micros());
-                    }
-                })?;
-                if let Some(report) = carried {
-                    self.reports.push((at, report, Some(Way::WithBegin(self.now))));
-                }
-            }
-            Action::Finish(at) => {
-                let mut carried = None;
-                self.change((setup, trail), at, Event::Locally, |replica| {
-                    replica.running -= 1;
-                    replica.share.release(now);
-                    carried = setup.piggybacks.then(|| replica.share.report_with_result(now)).flatten();
-                })?;
-                if let Some(report) = carried {
-                    self.reports.push((at, report, Some(Way::WithResult)));
-                }
-            }
+            Action::Arrive(at) => self.change((setup, trail), at, Event::Kept, |replica| {
+                replica.to_arrive -= 1;
+                replica.enqueue(now.as_micros(), now.as_micros());
+            })?,
+            Action::Finish(at) => self.change((setup, trail), at, Event::Locally, |replica| {
+                replica.running -= 1;
+                replica.share.release(now);
+            })?,
             Action::Execute(number) => self.execute(number),
-            Action::Skip(number) => {
-                let (at, report, _) = self.reports.0.remove(number);
-                self.change((setup, trail), at, Event::Alone, |replica| {
-                    replica.share.piggyback_ended(now, report.seq, Delivery::Skipped);
-                })?;
-            }
             Action::Reply(number) => {
-                let (at, seq, way, reply) = self.replies.0.remove(number);
-                let event = if let Way::WithBegin(_) = way { Event::WithLease } else { Event::ByReply };
-                self.change((setup, trail), at, event, |replica| {
-                    replica.receive(now.as_micros(), seq, way, Some(reply));
-                })?;
+                let (at, reply) = self.replies.0.remove(number);
+                self.change((setup, trail), at, Event::ByReply, |replica| replica.share.replied(now, Some(reply)))?;
             }
             Action::Deliver(number) => {
                 let (at, grant) = self.messages.0.remove(number);
@@ -347,13 +288,9 @@ impl Model for World {
             }
             Action::Fault(Fault::LoseMessage, number) => drop(self.messages.0.remove(number)),
             Action::Fault(Fault::GiveUp, number) => {
-                let (at, report, way) = self.reports.0.remove(number);
-                let seq = report.seq;
-                let way = way.expect("its sender waits");
-                self.reports.push((at, report, None));
-                self.change((setup, trail), at, Event::Alone, |replica| {
-                    replica.receive(now.as_micros(), seq, way, None);
-                })?;
+                let (at, report, _) = self.reports.0.remove(number);
+                self.reports.push((at, report, false));
+                self.change((setup, trail), at, Event::Alone, |replica| replica.share.replied(now, None))?;
             }
             Action::Fault(Fault::Late, number) => {
                 let at = self.reports.0[number].0;
@@ -373,14 +310,11 @@ impl Model for World {
     }
 }
 
-const CALM: Setup =
-    Setup { limit: 2, work: [3, 2], horizon: 0, piggybacks: false, has_kept: false, faults: &[], mutation: None };
+const CALM: Setup = Setup { limit: 2, work: [3, 2], horizon: 0, has_kept: false, faults: &[], mutation: None };
 
 const SLOW: Setup = Setup { limit: 1, work: [1, 1], horizon: 4, ..CALM };
 
 const LOSING: Setup = Setup { limit: 1, work: [3, 3], faults: &[Fault::LoseMessage, Fault::Leave], ..CALM };
-
-const CARRIED: Setup = Setup { limit: 1, work: [2, 2], piggybacks: true, ..CALM };
 
 const KEEPING: Setup = Setup { limit: 4, work: [1, 1], has_kept: true, ..CALM };
 
@@ -390,10 +324,7 @@ configurations! {
     permits_and_lost_messages: LOSING => [ByReply ByMessage];
     permits_of_a_dead_replica: Setup { faults: &[Fault::Crash], ..LOSING } => [AfterCrash];
     permits_without_the_store: Setup { limit: 2, work: [2, 2], faults: &[Fault::GiveUp, Fault::Late, Fault::Flush], ..LOSING } => [Alone];
-    permits_with_flights: Setup { limit: 2, work: [3, 2], ..CARRIED } => [WithLease ByMessage Locally];
-    permits_with_slow_flights: Setup { work: [1, 1], horizon: 3, ..CARRIED } => [WithLease ByReply ByMessage];
-    permits_with_failing_flights: Setup { faults: &[Fault::GiveUp, Fault::LoseMessage, Fault::Leave], ..CARRIED } => [WithLease Alone];
-    kept_permits: Setup { work: [2, 1], piggybacks: true, ..KEEPING } => [Kept ByReply ByMessage];
+    kept_permits: Setup { work: [2, 1], ..KEEPING } => [Kept ByReply ByMessage];
     kept_permits_on_a_slow_network: Setup { horizon: 2, ..KEEPING } => [Kept ByReply ByMessage];
     kept_permits_with_faults: Setup { work: [2, 1], faults: &[Fault::GiveUp, Fault::Late, Fault::Crash, Fault::Flush], ..KEEPING } => [Kept Alone];
 }

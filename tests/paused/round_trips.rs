@@ -67,6 +67,9 @@ fn expected(first: (usize, &str), others: (usize, &str), n: usize) -> Vec<(usize
 /// A leader with a small result: begin and complete.
 const LED: (usize, &str) = (2, "EVALSHA EVALSHA MGET");
 
+/// The same on a replica without a kept permit. The report that returns the permit travels beside the result.
+const LED_WITH_PERMIT: (usize, &str) = (3, "EVALSHA EVALSHA EVALSHA EVALSHA MGET");
+
 /// A leader with a large result, which it uploads before the script.
 const LED_LARGE: (usize, &str) = (2, "EVALSHA EVALSHA MGET SET");
 
@@ -438,7 +441,7 @@ async fn miss_after_a_rule_begins_once() {
     send(&apps[1], "/list").await.unwrap();
 
     edit(&apps[1]).await;
-    assert_eq!(costs(LED, &proxies, || send(&apps[0], "/list")).await.1, "run 2");
+    assert_eq!(costs(LED_WITH_PERMIT, &proxies, || send(&apps[0], "/list")).await.1, "run 2");
 }
 
 /// Fails if the script judges a record by the time of its lease, and so deletes most results while there is a queue.
@@ -508,15 +511,15 @@ async fn apps_with_one_permit(server: &Server, proxy: &Proxy) -> [Router; 2] {
     apps
 }
 
-/// Fails if a free permit costs a round trip, or if a hit takes one.
+/// Fails if a hit takes a permit, or if a rare miss needs more than one report for its permit and one to return it.
 #[tokio::test(start_paused = true)]
-async fn free_permit_travels_with_begin_and_complete() {
+async fn rare_miss_sends_two_reports() {
     let server = Server::start();
     let proxies = [server.proxy()];
     let [app, _other] = apps_with_one_permit(&server, &proxies[0]).await;
 
     costs(FOLLOWED, &proxies, || send(&app, "/200/1")).await;
-    costs(LED, &proxies, || send(&app, "/200/10")).await;
+    costs(LED_WITH_PERMIT, &proxies, || send(&app, "/200/10")).await;
 }
 
 /// Fails if each miss of a busy group reports that it takes a permit, and that it returns it.
@@ -541,7 +544,7 @@ async fn busy_replica_needs_no_round_trip_for_its_permit() {
     assert!((200..220).contains(&(scripts() - before)), "{} scripts", scripts() - before);
 }
 
-/// Fails if a permit stays with its replica because no result has carried the report, or because no work has followed the lease.
+/// Fails if a permit stays with its replica after a failure, or because no work has followed the lease.
 #[tokio::test(start_paused = true)]
 async fn permit_is_free_immediately_however_its_flight_ends() {
     let server = Server::start();

@@ -46,7 +46,7 @@ impl Client {
         self.servers.route(|| self.slot(key))
     }
 
-    pub(super) async fn begin(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
+    pub(super) async fn begin(&self, key: &Key, begin: Begin, kind: BeginKind) -> Result<Begun, BackendError> {
         let mut verdict = self.known_verdict(key);
         let mut has_led = false;
         loop {

@@ -23,7 +23,7 @@ use crate::{
         extras::{Extras, Pending, Reply},
         outage::OutageCache,
         patient_timeout,
-        permits::{PermitStore, Piggyback, ReportCarrier},
+        permits::PermitStore,
         transport::Transport,
     },
     key::Key,
@@ -153,7 +153,7 @@ impl Redis {
         tokio::join!(biased; drain, leave);
     }
 
-    pub(super) async fn begin_with(&self, key: &Key, begin: Begin, kind: BeginKind<'_>) -> Result<Begun, BackendError> {
+    async fn begin_with(&self, key: &Key, begin: Begin, kind: BeginKind) -> Result<Begun, BackendError> {
         let begin = async {
             let near_read = self.0.local.start_near_read(key);
             let begun = self.0.begin(key, begin, kind).await?;
@@ -163,27 +163,6 @@ impl Redis {
             Ok(begun)
         };
         time_round_trip("begin", begin, label).await
-    }
-
-    pub(super) async fn complete_with(
-        &self,
-        key: &Key,
-        owner: Owner,
-        fence: Fence,
-        mut record: Record,
-        piggyback: Option<&Piggyback>,
-    ) -> Result<Completed, BackendError> {
-        self.0.tie_to_purges(&mut record);
-        let sent = Instant::now();
-        time_round_trip(
-            "complete",
-            async {
-                Ok(on_server!(self.0.route(key), |server| server
-                    .complete(key, owner, fence, &record, sent, piggyback))?)
-            },
-            label,
-        )
-        .await
     }
 }
 
@@ -224,14 +203,18 @@ impl Backend for Redis {
         time_round_trip("renew", self.0.renew(key, owner, lease, false), label).await
     }
 
-    fn complete(
+    async fn complete(
         &self,
         key: &Key,
         owner: Owner,
         fence: Fence,
-        record: Record,
-    ) -> impl Future<Output = Result<Completed, BackendError>> + Send {
-        self.complete_with(key, owner, fence, record, None)
+        mut record: Record,
+    ) -> Result<Completed, BackendError> {
+        self.0.tie_to_purges(&mut record);
+        let sent = Instant::now();
+        let complete =
+            async { Ok(on_server!(self.0.route(key), |server| server.complete(key, owner, fence, &record, sent))?) };
+        time_round_trip("complete", complete, label).await
     }
 
     async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
@@ -418,10 +401,6 @@ impl Extras for Redis {
 
     fn permit_store(&self) -> Option<Arc<dyn PermitStore>> {
         Some(Arc::new(self.clone()))
-    }
-
-    fn report_carrier(&self, key: &Key, record: Option<&Record>) -> Option<&dyn ReportCarrier> {
-        self.0.servers.owner(|| self.0.slot(key))?.can_carry_report(key, record).then_some(self)
     }
 
     fn keep_purges(&self, age: Duration) {

@@ -2,21 +2,15 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::Value;
 
 use super::{
-    connection::reply::number,
-    data::names::hex,
-    error::Failure,
-    handle::Redis,
-    script::{self, Script, ScriptCall},
-    server::{BeginKind, Server},
+    connection::reply::number, data::names::hex, error::Failure, handle::Redis, script, server::Server,
     topology::on_server,
 };
 use crate::{
     backend::{
-        Begin, Begun, Completed, Fence, Owner, Record,
-        permits::{Claim, Grant, PermitStore, Piggyback, Reply, Report, ReportCarrier},
+        permits::{Claim, Grant, PermitStore, Reply, Report},
         transport::{Port, Sent},
     },
     key::Key,
@@ -35,23 +29,6 @@ impl PermitStore for Redis {
     }
 }
 
-impl ReportCarrier for Redis {
-    fn begin<'a>(&'a self, key: &'a Key, begin: Begin, piggyback: &'a Piggyback) -> Sent<'a, Begun> {
-        Box::pin(self.begin_with(key, begin, BeginKind::Reporting(piggyback)))
-    }
-
-    fn complete<'a>(
-        &'a self,
-        key: &'a Key,
-        owner: Owner,
-        fence: Fence,
-        record: Record,
-        piggyback: &'a Piggyback,
-    ) -> Sent<'a, Completed> {
-        Box::pin(self.complete_with(key, owner, fence, record, Some(piggyback)))
-    }
-}
-
 impl Server {
     async fn report_permits(&self, limit: &Key, port: u64, report: &Report) -> Result<Reply, Failure> {
         // A replica that receives no messages is passed over, so it must keep to its share instead.
@@ -60,34 +37,6 @@ impl Server {
         let pool = self.local.names.permits(limit);
         let args = self.arguments(port, report);
         reply_in(&self.commands.run(&script::PERMITS.call(&[&pool], &args.each_ref().map(Vec::as_slice))).await?)
-    }
-
-    /// Runs the script of a flight and a report as one `combined` script. Otherwise it is like `Connection::run_between`.
-    pub(super) async fn run_and_report(
-        &self,
-        combined: &'static Script,
-        before: Option<Cmd>,
-        call: &ScriptCall<'_>,
-        after: Option<&Cmd>,
-        piggyback: &Piggyback,
-    ) -> Result<(Value, Value), Failure> {
-        let pool = self.local.names.permits(&piggyback.limit);
-        let args = self.arguments(piggyback.port, &piggyback.report);
-        let (keys, args) = call.extended(&pool, &args.each_ref().map(Vec::as_slice));
-
-        match self.commands.for_batch().run_between(before, &combined.call(&keys, &args), after).await {
-            Ok((Value::Array(mut replies), after)) if !replies.is_empty() => {
-                if let Some(reply) = replies.get(1) {
-                    let reply = reply_in(reply)?;
-                    piggyback.reply.get_or_init(|| reply);
-                }
-                Ok((replies.swap_remove(0), after))
-            }
-            Ok((reply, _)) => Err(Failure::unexpected_reply(&reply)),
-            // The command before the script has taken effect.
-            Err(failure) if self.leases.stops_batches(&failure) => self.commands.run_between(None, call, after).await,
-            Err(failure) => Err(failure),
-        }
     }
 
     /// Returns the arguments of `permits.lua`.

@@ -137,9 +137,6 @@ script!(@short CLAIM, "scripts/claim.lua");
 script!(@short SWEEP, "scripts/sweep.lua");
 script!(@short ANNOUNCE, "scripts/announce.lua");
 
-pub(super) static BEGIN_AND_REPORT: LazyLock<Script> = LazyLock::new(|| BEGIN.and_report());
-pub(super) static COMPLETE_AND_REPORT: LazyLock<Script> = LazyLock::new(|| COMPLETE.and_report());
-
 pub(super) static PROBE: LazyLock<String> =
     LazyLock::new(|| without_comments(concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua"))));
 pub(super) static PROBE_FLEET: LazyLock<String> = LazyLock::new(|| {
@@ -189,18 +186,7 @@ impl Script {
     fn new(files: &[&str]) -> Self {
         let (own, shared) = files.split_last().expect("a script has a file");
         let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
-        Self::of_source(with_field_names(&[before, &shared.join("\n"), "\n", after].concat()))
-    }
-
-    /// Returns `piggyback.lua` for this script.
-    fn and_report(&self) -> Self {
-        let function = |name, script: &Self| format!("local function {name}(KEYS, ARGV)\n{}\nend\n", script.source);
-        Self::of_source(
-            function("flight", self) + &function("permits", &PERMITS) + include_str!("scripts/piggyback.lua"),
-        )
-    }
-
-    fn of_source(source: String) -> Self {
+        let source = with_field_names(&[before, &shared.join("\n"), "\n", after].concat());
         Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
 
@@ -214,11 +200,6 @@ impl<'a> ScriptCall<'a> {
     /// For a variant, adds the state of its primary key as the last key.
     pub(super) fn in_family(self, family: Option<&'a str>) -> Self {
         Self { family, ..self }
-    }
-
-    /// Returns the keys and the arguments of this call, followed by further ones.
-    pub(super) fn extended(&self, key: &'a str, args: &[&'a [u8]]) -> (Vec<&'a str>, Vec<&'a [u8]>) {
-        (self.keys.iter().copied().chain(self.family).chain([key]).collect(), [self.args, args].concat())
     }
 
     pub(super) fn hash(&self) -> &'static str {

@@ -43,7 +43,7 @@ use super::{
 use crate::{
     backend::{
         Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, PurgeNumber, Reason, Record,
-        Superseded, Tags, Uncacheable, Write, WriteKind, Written, permits::Piggyback, written::StoreClock,
+        Superseded, Tags, Uncacheable, Write, WriteKind, Written, written::StoreClock,
     },
     key::Key,
     protocol::{lease::HANDED_OVER, time},
@@ -206,15 +206,6 @@ impl Server {
         Self { commands: Arc::new(tested(&self.commands)), bodies: tested(&self.bodies), ..self.clone() }
     }
 
-    /// Returns whether the begin of a key, or the storing of its record, is one small script that may also have the key of a pool.
-    pub(super) fn can_carry_report(&self, key: &Key, record: Option<&Record>) -> bool {
-        let size = record.map_or_else(|| self.known_size(key), record::encoded_len);
-        size <= LARGE_BODY
-            && !record.is_some_and(|record| self.asks_before_upload(record))
-            && self.leases.can_batch()
-            && self.subscription.current_inbox().is_some()
-    }
-
     /// Returns whether a record is large, and only waiting replicas need it. It is sent if there is one.
     fn asks_before_upload(&self, record: &Record) -> bool {
         record.lifetimes.total().is_zero() && record::encoded_len(record) > self.local.settings.inline_limit
@@ -339,17 +330,16 @@ pub(super) struct Verdict {
 
 /// What a begin is for, beside its flight.
 #[derive(Clone, Copy)]
-pub(super) enum BeginKind<'a> {
+pub(super) enum BeginKind {
     Plain,
-    /// It carries a report about permits.
-    Reporting(&'a Piggyback),
     /// Its lease and its result must not be evicted.
     Job,
 }
 
 /// The script that stores a record.
-enum Storing<'a> {
-    Complete(Option<&'a Piggyback>),
+#[derive(Clone, Copy)]
+enum Storing {
+    Complete,
     Put,
 }
 
@@ -366,7 +356,7 @@ impl Server {
         key: &Key,
         begin: Begin,
         verdict: Verdict,
-        kind: BeginKind<'_>,
+        kind: BeginKind,
     ) -> Result<Begun, Failure> {
         // Armed before the name of the inbox is read, as `Subscription` requires.
         let watch = self.local.watches.arm(key);
@@ -431,16 +421,13 @@ impl Server {
             let read_copy = (attempt == ATTEMPTS).then(|| self.read_copy(key));
             let after = read_copy.as_ref().or(read.as_ref());
             let (reply, body) = match kind {
-                BeginKind::Reporting(piggyback) if piggyback.reply.get().is_none() => {
-                    Box::pin(self.run_and_report(&script::BEGIN_AND_REPORT, None, &call, after, piggyback)).await?
-                }
                 BeginKind::Job => {
                     let replies = Box::pin(self.run_lasting(connection, &script::BEGIN, &keys, args, after)).await?;
                     let leads = matches!(replies.0, Value::Int(_)) || matches!(number(&replies.0, 0), Ok(LEAD));
                     self.policy.judge(&replies.0, checks_policy && leads)?;
                     replies
                 }
-                BeginKind::Plain | BeginKind::Reporting(_) => connection.run_between(None, &call, after).await?,
+                BeginKind::Plain => connection.run_between(None, &call, after).await?,
             };
             let body = if read.is_some() && read_copy.is_none() { purges.record_in(body, gaps) } else { body };
 
@@ -522,7 +509,6 @@ impl Server {
         fence: Fence,
         record: &Record,
         sent: Instant,
-        piggyback: Option<&Piggyback>,
     ) -> Result<Completed, Failure> {
         let near_read = self.local.start_near_read(key);
         let hex = hex(&owner.0.to_be_bytes());
@@ -544,12 +530,11 @@ impl Server {
             }
         }
 
-        let reply =
-            self.store(Storing::Complete(piggyback), key, owner, &args, fence, record).await.map_err(|failure| {
-                // Another connection may lead to a server that stores it.
-                let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
-                if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
-            })?;
+        let reply = self.store(Storing::Complete, key, owner, &args, fence, record).await.map_err(|failure| {
+            // Another connection may lead to a server that stores it.
+            let was_refused = failure.replace && failure.kind == ErrorKind::Refused;
+            if was_refused { Failure { kind: ErrorKind::Unavailable, ..failure } } else { failure }
+        })?;
 
         match number(&reply, 0)? {
             // The record may have been invalidated since the lost reply, so it is neither known nor kept.
@@ -693,7 +678,7 @@ impl Server {
     /// is always an argument, because a full server refuses an upload, or evicts it.
     async fn store(
         &self,
-        storing: Storing<'_>,
+        storing: Storing,
         key: &Key,
         owner: Owner,
         first_args: &[&[u8]],
@@ -723,10 +708,7 @@ impl Server {
         let call = script.call(keys, &args).in_family(family.as_deref());
 
         match storing {
-            Storing::Complete(Some(piggyback)) => {
-                Ok(Box::pin(self.run_and_report(&script::COMPLETE_AND_REPORT, set, &call, None, piggyback)).await?.0)
-            }
-            Storing::Complete(None) => Ok(connection.run_between(set, &call, None).await?.0),
+            Storing::Complete => Ok(connection.run_between(set, &call, None).await?.0),
             Storing::Put => self.change(connection, set, &call).await,
         }
     }
@@ -897,7 +879,7 @@ impl Server {
         let lifetimes = Lifetimes { fresh: lease, ..Lifetimes::default() };
         let record =
             Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: "check".into() };
-        self.complete(key, owner, fence, &record, Instant::now(), None).await?;
+        self.complete(key, owner, fence, &record, Instant::now()).await?;
 
         let begun =
             self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), BeginKind::Plain).await?;

@@ -86,9 +86,6 @@ impl<T: Clone + Send + Sync + 'static> Future for Driver<T> {
         let mut actions = Vec::new();
         loop {
             let next = this.execute_commands(cx, &mut actions);
-            if this.store.finish_reports() {
-                continue;
-            }
             if this.end_if_over(&next) {
                 return Poll::Ready(());
             }
@@ -331,10 +328,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
                 flight.handle(Input::Notified(notice));
             }
             Event::Store(StoreEvent::Offered(head)) => results.note_offer(*head, flight),
-            Event::Worked(mut execution, result) => {
-                store.note_returned(execution.permit.take());
-                worker.finish(execution, result, flight, results);
-            }
+            Event::Worked(execution, result) => worker.finish(execution, result, flight, results),
             Event::TimedOut => {
                 let now = Instant::now();
                 store.handle_timeout(now);

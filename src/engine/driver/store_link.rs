@@ -16,10 +16,8 @@ use crate::{
         answer::StoredValue,
         call::CallKind,
         execution::Ended,
-        limiter::CarriedReport,
         local_flight::{FlightState, LocalFlight},
         patience::EXTENSION,
-        permit_slot::FlightPermit,
         store_client::{StoreClient, StoreFuture, StoreReply},
         table::TableFlight,
     },
@@ -46,9 +44,6 @@ pub(super) struct StoreLink<T> {
     awaits_notice: bool,
     /// When a renewal has found the lease gone, unless an invalidation or a hedge has explained that since.
     lease_lost_at: Option<Instant>,
-    has_begun: bool,
-    /// The report that the last begin has carried. Its grant must wait until the work is queued.
-    report: Option<Box<CarriedReport>>,
 }
 
 /// Something that has arrived from the store.
@@ -62,16 +57,7 @@ pub(super) enum StoreEvent<T> {
 
 impl<T: Send + 'static> StoreLink<T> {
     pub(super) fn new(client: StoreClient<T>) -> Self {
-        Self {
-            client,
-            requests: Vec::new(),
-            watch: None,
-            extended_to: None,
-            awaits_notice: false,
-            lease_lost_at: None,
-            has_begun: false,
-            report: None,
-        }
+        Self { client, requests: Vec::new(), watch: None, extended_to: None, awaits_notice: false, lease_lost_at: None }
     }
 
     /// Returns the client of another flight, which refreshes the record with this fence before it expires.
@@ -124,11 +110,6 @@ impl<T: Send + 'static> StoreLink<T> {
             let is_borrowed = timings().any(|timing| timing.is_borrowed);
             self.client.timing = Timing { first_lease, is_borrowed, ..first };
             self.client.has_job_caller = timings().any(|timing| timing.is_job);
-            // A later begin rarely leads, or its work has a place in the queue already.
-            if !mem::replace(&mut self.has_begun, true) {
-                let first = state.waiters.values().next().filter(|first| first.terms.kind.carries_reports());
-                self.client.expected_work = first.and_then(|first| first.terms.queueing.clone());
-            }
             state.flight.set_timing(now(), self.client.stretch());
         } else if let Output::Renew { .. } = output {
             state.flight.set_lease(self.client.stretch().lease);
@@ -198,17 +179,6 @@ impl<T: Send + 'static> StoreLink<T> {
         }
     }
 
-    /// Lets the result of work carry the report that its permit is free.
-    pub(super) fn note_returned(&mut self, permit: Option<FlightPermit>) {
-        self.client.returned_permit = permit;
-    }
-
-    /// Leaves reports to the limiter again, once the commands for an event are executed. Returns whether work may have a permit now.
-    pub(super) fn finish_reports(&mut self) -> bool {
-        self.client.returned_permit = None;
-        self.report.take().is_some()
-    }
-
     pub(super) fn poll_reply(&mut self, cx: &mut Context<'_>) -> Option<StoreEvent<T>> {
         for (index, (request, _)) in self.requests.iter_mut().enumerate() {
             if let Poll::Ready(reply) = request.as_mut().poll(cx) {
@@ -239,8 +209,7 @@ impl<T: Send + 'static> StoreLink<T> {
     /// Takes the watch out of a reply, and counts what it says about the lease. Returns an offer that came with the watch.
     pub(super) fn note_reply(&mut self, reply: &mut StoreReply<T>, flight: &LocalFlight<T>) -> Option<Box<Found>> {
         match reply {
-            StoreReply::Begun { begun, watch, report, .. } => {
-                self.report = report.take();
+            StoreReply::Begun { begun, watch, .. } => {
                 self.client.leader = None;
                 flight.serves_hits.store(matches!(begun, Ok(Begun::Hit(_))), Ordering::Relaxed);
                 // Without an answer the flight may go on following, and needs its old watch.

@@ -28,7 +28,7 @@ use crate::{
         local_flight::{FlightState, LocalFlight},
         outage::{Copies, FlightCopies},
         own_refresh::OwnRefresh,
-        permit_slot::{FlightPermit, PermitGuard},
+        permit_slot::PermitGuard,
         relay::Relay,
         store_client::StoreReply,
         table::TableFlight,
@@ -364,7 +364,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
         let is_inline = is_brief && !self.has_waited && led.is_empty() && !refreshes;
         let name = Some(flight.monitor.name());
         let guard = permit.map(|(permit, max_work)| (PermitGuard::new(permit, name, &mut led.slot), max_work));
-        let permit = guard.as_ref().map(|(guard, _)| guard.for_flight(kind.carries_reports()));
+        let permit = guard.as_ref().and_then(|_| led.slot.clone());
         let is_hedge = hedge_turn.is_some();
         // The database may be slow for everyone, and then the clients of abandoned work are about to retry too.
         if !refreshes && hedge_turn.is_none() {
@@ -450,7 +450,7 @@ impl<T: Clone + Send + Sync + 'static> Worker<T> {
             }
             // Work that could continue waits for no query, so it needs no permit. Its age may be due to a pause of this process.
             if work.is_ready() {
-                execution.permit.iter().for_each(FlightPermit::release);
+                drop(execution.permit.as_ref().and_then(|slot| slot.end()));
             }
             work.release();
         }

@@ -69,17 +69,6 @@ pub struct Reply {
     pub rival: Option<Claim>,
 }
 
-/// What has become of a [`Report`] that travelled with a request of a flight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Delivery {
-    /// The store has answered it.
-    Applied(Reply),
-    /// The store has answered the request, and left out the report.
-    Skipped,
-    /// The request has failed or was dropped, and may still arrive.
-    Unknown,
-}
-
 /// The claim of a replica with waiters to the next permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {

@@ -13,7 +13,7 @@ mod share;
 mod tests;
 
 pub use self::{
-    messages::{Claim, Delivery, Grant, Leases, Reply, Report},
+    messages::{Claim, Grant, Leases, Reply, Report},
     pool::Pool,
     queue::{Demand, Lane, Priority, Ticket},
     share::Share,

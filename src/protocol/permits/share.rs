@@ -1,10 +1,10 @@
 //! The permits and the queue of one limit on one replica.
 
-use core::{mem, time::Duration};
+use core::time::Duration;
 
 use super::{
     super::time,
-    messages::{Claim, DAY, Delivery, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report},
+    messages::{Claim, DAY, FURTHER, Grant, Leases, OUT_OF_ORDER, Reply, Report},
     overload::Others,
     queue::{Demand, Lane, Priority, Queue, Ticket},
 };
@@ -22,9 +22,6 @@ const TURN_ROUND_TRIPS: u32 = 20;
 
 /// The longest such turn, because the waiters of other replicas lose that time.
 const MAX_TURN: Duration = Duration::from_millis(250);
-
-/// The longest time for which a piggybacked report holds up the next one. Its request can take much longer, or never end.
-const PIGGYBACK_WAIT: Duration = Duration::from_millis(10);
 
 /// One replica's part of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,7 +49,8 @@ pub struct Share {
     turn_until: Instant,
     /// The last report.
     last: Sent,
-    pending: Pending,
+    /// It has no reply yet.
+    is_pending: bool,
     /// The number of waiters that the store knows.
     reported: u64,
     /// The store does not know something that it should.
@@ -67,17 +65,6 @@ struct Sent {
     at: Instant,
     held: u64,
     seen: u64,
-}
-
-/// The report that is on its way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Pending {
-    Nothing,
-    Report,
-    /// It travels with a request of a flight.
-    Piggyback,
-    /// The same, and it names a waiter with this arrival, who is queued only if that request returns the lease.
-    Predicted(Instant),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -138,7 +125,7 @@ impl Share {
             careful_until: Instant::ZERO,
             turn_until: Instant::ZERO,
             last: Sent { seq: 0, at: Instant::ZERO, held: 0, seen: 0 },
-            pending: Pending::Nothing,
+            is_pending: false,
             reported: 0,
             has_changed: true,
             has_overdrawn: false,
@@ -196,10 +183,7 @@ impl Share {
         let had_changed = self.has_changed;
         let has_kept = self.has_kept(now);
         let ticket = self.change_queue(now, |queue| queue.push(now, priority, lane, since));
-        if self.pending == Pending::Predicted(since) && priority == Priority::Client {
-            self.pending = Pending::Piggyback;
-            self.has_changed = had_changed;
-        } else if has_kept && self.admit(now) {
+        if has_kept && self.admit(now) {
             self.kept -= 1;
             self.has_changed = had_changed;
         }
@@ -308,57 +292,13 @@ impl Share {
     /// Returns the report to send now, if one is due. There is one at a time, and each needs a call of [`replied`](Self::replied).
     pub fn poll_report(&mut self, now: Instant) -> Option<Report> {
         self.poll_timeout().filter(|due| *due <= now)?;
-        Some(self.report(now, Pending::Report))
+        Some(self.report(now))
     }
 
-    /// Returns whether a report may travel with a request of a flight. If anybody waits for a permit, reports take the shortest way.
-    pub fn can_piggyback(&self, now: Instant) -> bool {
-        self.pending == Pending::Nothing && self.is_uncontended(now)
-    }
-
-    /// Returns a report for a begin, which asks for the permit of a client who arrived at `since`. Queue that client before the call of
-    /// [`piggyback_ended`](Self::piggyback_ended).
-    pub fn report_with_begin(&mut self, now: Instant, since: Instant) -> Option<Report> {
-        // A report that is due must not depend on a begin that may find a record.
-        let is_due = self.poll_timeout()? <= now;
-        if is_due || self.has_kept(now) || !self.can_piggyback(now) || !self.queue.is_in_order(now) {
-            return None;
-        }
-        let report = self.report(now, Pending::Predicted(since));
-        self.reported = 1;
-        Some(Report { ranks: vec![rank(now.as_micros(), (Priority::Client, since))], ..report })
-    }
-
-    /// Returns a report for the result of work that has returned its permit.
-    pub fn report_with_result(&mut self, now: Instant) -> Option<Report> {
-        // A heartbeat that travels a little early needs no round trip of its own.
-        let is_due = self.has_changed || self.kept > 0 && now.since(self.last.at) >= self.heartbeat() / 2;
-        (self.can_piggyback(now) && is_due).then(|| self.report(now, Pending::Piggyback))
-    }
-
-    /// Handles the end of the request that has carried the report with this number.
-    pub fn piggyback_ended(&mut self, now: Instant, seq: u64, delivery: Delivery) {
-        // The reply to a later report includes the grants for this one.
-        if seq != self.last.seq || self.pending == Pending::Nothing {
-            return;
-        }
-
-        let lacks_waiter = matches!(mem::replace(&mut self.pending, Pending::Nothing), Pending::Predicted(_));
-        match (delivery, self.link) {
-            (Delivery::Applied(reply), Link::Up { round_trip, .. }) => {
-                self.has_changed |= lacks_waiter;
-                // The request can take much longer than a round trip, which must not prolong this replica's turn.
-                self.apply_reply(now, reply, round_trip.min(now.since(self.last.at)));
-            }
-            (Delivery::Skipped, Link::Up { answered, .. }) if lacks_waiter => self.last.at = answered.at,
-            _ => self.has_changed = true,
-        }
-    }
-
-    fn report(&mut self, now: Instant, pending: Pending) -> Report {
+    fn report(&mut self, now: Instant) -> Report {
         self.kept = if now < self.busy_until { self.kept.min(self.max_kept(now)) } else { 0 };
         self.last = Sent { seq: self.last.seq + 1, at: now, held: self.held + self.kept, seen: self.seen };
-        self.pending = pending;
+        self.is_pending = true;
         self.has_changed = false;
         self.has_overdrawn = false;
 
@@ -387,14 +327,7 @@ impl Share {
             _ if self.is_idle() => self.leases.member / 3,
             _ => self.heartbeat(),
         };
-        match (self.pending, self.link) {
-            (Pending::Report, _) => None,
-            // The store may never see it, so it does not count as a heartbeat.
-            (Pending::Piggyback | Pending::Predicted(_), Link::Up { answered, .. }) => {
-                Some(answered.at.after(pause).max(self.last.at.after(PIGGYBACK_WAIT)))
-            }
-            _ => Some(self.last.at.after(pause)),
-        }
+        (!self.is_pending).then(|| self.last.at.after(pause))
     }
 
     /// Returns the longest time between two reports of a replica with permits or waiters.
@@ -411,14 +344,14 @@ impl Share {
 
     /// Handles the reply to the last report, or its failure.
     pub fn replied(&mut self, now: Instant, reply: Option<Reply>) {
-        self.pending = Pending::Nothing;
+        self.is_pending = false;
         match reply {
-            Some(reply) => self.apply_reply(now, reply, now.since(self.last.at)),
+            Some(reply) => self.apply_reply(now, reply),
             None => self.go_down(now),
         }
     }
 
-    fn apply_reply(&mut self, now: Instant, reply: Reply, round_trip: Duration) {
+    fn apply_reply(&mut self, now: Instant, reply: Reply) {
         let Reply { grant, is_new, used, queued_elsewhere, rival } = reply;
         if !self.is_valid(now, self.last) {
             // The store may have given these permits to others. A busy runtime causes this once, and a slow store each time.
@@ -431,7 +364,7 @@ impl Share {
             self.careful_until = now.after(2 * self.leases.short);
         }
         let is_overdrawn = used > self.limit || self.has_overdrawn;
-        self.link = Link::Up { answered: self.last, round_trip, rival, is_overdrawn };
+        self.link = Link::Up { answered: self.last, round_trip: now.since(self.last.at), rival, is_overdrawn };
         self.queue.note_others(now, Others { replicas: grant.replicas.saturating_sub(1), queued: queued_elsewhere });
 
         // While replicas keep to their shares, what they hold says nothing about their traffic.
@@ -448,7 +381,7 @@ impl Share {
     pub fn granted(&mut self, now: Instant, grant: Grant) {
         // A later reply includes the grants for older reports, unless the store has taken them back.
         let answered = if let Link::Up { answered, .. } = self.link { Some(answered) } else { None };
-        let mut reports = answered.into_iter().chain((self.pending != Pending::Nothing).then_some(self.last));
+        let mut reports = answered.into_iter().chain(self.is_pending.then_some(self.last));
         if reports.any(|sent| sent.seq == grant.seq && self.is_valid(now, sent)) {
             self.take(now, grant);
         } else {

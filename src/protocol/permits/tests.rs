@@ -636,52 +636,6 @@ fn outage_adds_the_limit_at_most_until_earlier_work_ends() {
     }
 }
 
-/// Fails if begins that find a record replace the heartbeat, so that running work loses its permit.
-#[test]
-fn skipped_reports_do_not_postpone_the_heartbeat() {
-    let mut fleet = Fleet::new(2, 1);
-    fleet.enqueue(0, Priority::Client, 1);
-    let before = fleet.reports;
-    for _ in 0..60 {
-        let now = Instant::from_micros(fleet.now);
-        let report = fleet.shares[0].report_with_begin(now, now).unwrap();
-        fleet.shares[0].piggyback_ended(now, report.seq, Delivery::Skipped);
-        fleet.wait(10);
-    }
-    assert_eq!(fleet.reports - before, 4);
-}
-
-/// Fails if one begin that hangs stops all other work of its replica.
-#[test]
-fn unanswered_begin_delays_other_work_only_briefly() {
-    let mut fleet = Fleet::new(1, 1);
-    let now = Instant::from_micros(fleet.now);
-    fleet.shares[0].report_with_begin(now, Instant::ZERO).unwrap();
-    fleet.enqueue(0, Priority::Client, 1);
-    fleet.wait(10);
-    assert_eq!(fleet.held(), [1]);
-}
-
-/// Fails if the duration of a begin counts as a round trip, so that its replica's waiters overtake those of others for a long turn.
-#[test]
-fn slow_begin_does_not_prolong_the_turn() {
-    let mut fleet = Fleet::new(2, 1);
-    let sent = Instant::from_micros(fleet.now);
-    let report = fleet.shares[0].report_with_begin(sent, sent).unwrap();
-    let (reply, _) = fleet.pool.report(Instant::from_micros(fleet.now), 0, &report, |_| None);
-    fleet.wait(10);
-    let now = Instant::from_micros(fleet.now);
-    fleet.shares[0].enqueue(now, Priority::Client, Lane::Miss, sent);
-    fleet.shares[0].piggyback_ended(now, report.seq, Delivery::Applied(reply));
-
-    for at in [1, 0] {
-        fleet.enqueue(at, Priority::Client, 1);
-        fleet.wait(10);
-    }
-    fleet.release(0);
-    assert_eq!(fleet.held(), [0, 1]);
-}
-
 /// Runs executions on a replica, one after the other and with this pause. Returns the number of reports.
 fn work_in_series(fleet: &mut Fleet, at: usize, executions: usize, pause: u64) -> usize {
     let before = fleet.reports;

@@ -148,7 +148,6 @@ last_writes = last_writes or state[LAST_WRITES]
 local fence = record and record.fence or 0
 local failures, uncacheable_left = 0, 0
 
--- The second return value tells piggyback.lua that callers wait for the work.
 local function lead_reply()
   local is_uncacheable = uncacheable_left > 0
   local is_retry = state[ABANDONED_AT] and now - state[ABANDONED_AT] < RETRY_WITHIN
@@ -161,7 +160,7 @@ local function lead_reply()
     LEAD, fence, failures, previous.fence, previous.age, is_uncacheable and 1 or 0, is_retry and 1 or 0,
     last_writes or nil,
   }
-  return reply, not can_serve_stale
+  return reply
 end
 
 local may_lead = not state[OWNER] or tonumber(state[DEADLINE] or 0) <= now
