@@ -16,6 +16,8 @@ pub mod near;
 pub mod permits;
 pub mod purges;
 pub mod quorum;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "`Memory` needs no guess"))]
+pub mod records;
 pub mod store;
 pub mod time;
 pub mod validity;

@@ -25,6 +25,7 @@ use super::{
         ABSENCE, Begin, Begun, Completed, DEAD_LEADERS, FAILURES, Fence, HANDED_OVER, HEDGE_AFTER, Inbox, Lifetimes,
         Notice, Owner, RETRY_WITHIN, Reason, RecordInfo, Renewed, Superseded, Uncacheable,
     },
+    records::{Verdict, judge_record},
     time, writes,
 };
 
@@ -153,13 +154,26 @@ impl Slot {
         receives: impl FnOnce(Inbox) -> Option<bool>,
     ) -> Begun {
         let previous = self.get(now);
-        if let Some(record) = previous {
-            let followed = begin.followed > Fence::NONE && record.fence >= begin.followed;
-            if followed || (record.is_fresh() && record.fence != begin.refreshes) {
-                return Begun::Hit(record);
+        match previous.map(|mut record| (judge_record(&mut record, &[], Some(&begin)), record)) {
+            Some((Verdict::Hit, record)) => Begun::Hit(record),
+            judged => {
+                let is_usable = judged.is_some_and(|(verdict, _)| verdict == Verdict::Usable);
+                self.lead_or_follow(now, inbox, begin, is_usable, retention, receives)
             }
         }
+    }
 
+    /// The part of [`begin`](Self::begin) for a caller without a hit. If it `serves_stale`, it does not wait for another leader.
+    pub fn lead_or_follow(
+        &mut self,
+        now: Instant,
+        inbox: Inbox,
+        begin: Begin,
+        serves_stale: bool,
+        retention: Duration,
+        receives: impl FnOnce(Inbox) -> Option<bool>,
+    ) -> Begun {
+        let previous = self.get(now);
         let last = self.last_fence();
         let state = self.state.get_or_insert_with(|| State::new(last));
         // If the state was evicted, the fence of the record must still not be reached again.
@@ -186,7 +200,7 @@ impl Slot {
 
             if leader.deadline > now {
                 // A caller with a usable record does not wait, so its inbox is not added.
-                if let Some(record) = previous.filter(RecordInfo::is_usable) {
+                if let Some(record) = previous.filter(|_| serves_stale) {
                     return Begun::Stale(record);
                 }
                 if is_uncacheable {

@@ -11,6 +11,7 @@ mod permits;
 #[path = "../../src/protocol/mod.rs"]
 mod protocol;
 mod purges;
+mod records;
 mod shared;
 mod stamps;
 mod writers;
