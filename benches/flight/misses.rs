@@ -91,8 +91,7 @@ struct Scripts {
 
 impl Scripts {
     fn new(connection: &MultiplexedConnection) -> Self {
-        let sources =
-            [BEGIN, COMPLETE].map(|[shared, own]| own.replace("-- The shared functions are inserted here.", shared));
+        let sources = [BEGIN, COMPLETE].map(|[shared, own]| [shared, own].concat());
         let [begin, complete] = sources.map(|source| Arc::new(Script::new(&[FIELDS, &source].concat())));
         Self { connection: connection.clone(), begin, complete }
     }
@@ -103,7 +102,7 @@ impl Scripts {
         let (owner, inbox) = (format!("{key:032x}"), "0".repeat(24));
         let mut begin = self.begin.prepare_invoke();
         begin.key(&record).key(&state);
-        begin.arg(&owner).arg(&inbox).arg(750_000).arg(60_000_000).arg(channel).arg(&digest);
+        begin.arg(&owner).arg(&inbox).arg(750_000).arg(60_000_000).arg(channel).arg(&digest).arg(&[0_u8; 24]);
         let fence: u64 = begin.invoke_async(&mut self.connection).await.unwrap();
         let (total, body) = (TTL.as_millis() as u64, [0; 114]);
         let mut complete = self.complete.prepare_invoke();

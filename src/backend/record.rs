@@ -3,6 +3,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Fence, Lifetimes, Tags};
+#[cfg(feature = "redis")]
+use crate::protocol::{
+    lease::Begin,
+    records::{Verdict, judge_record},
+    validity::Validity,
+};
 use crate::{
     monitor::TraceId,
     protocol::{lease::RecordInfo, time, writes},
@@ -96,15 +102,16 @@ impl Found {
         RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = writes::expire(self.info(), expiry, now);
     }
 
-    /// Returns the result with the lifetimes that an earlier [`expire`](Self::expire) has left it.
+    /// Returns the [verdict](judge_record) on the result, and applies the expiries among the `writes`.
     #[cfg(feature = "redis")]
-    pub(super) fn expired_with(mut self, left: Lifetimes) -> Self {
-        self.tags.set_provisional();
-        Self {
-            age: self.age.max(Duration::from_micros(1)),
-            lifetimes: Lifetimes { keep: self.lifetimes.total(), ..left },
-            ..self
+    pub(super) fn judge(&mut self, writes: &[Validity], begin: Option<&Begin>) -> Verdict {
+        let mut info = self.info();
+        let verdict = judge_record(&mut info, writes, begin);
+        RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = info;
+        if writes.iter().any(|validity| validity.expiry().is_some()) {
+            self.tags.set_provisional();
         }
+        verdict
     }
 
     /// Returns whether the result is still fresh.

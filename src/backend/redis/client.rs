@@ -12,7 +12,6 @@ use super::{
     local::Local,
     purges::PurgeStore,
     retention::Retention,
-    server::{BeginKind, Verdict},
     topology::{
         Route, Servers, on_server,
         slot::{Slot, slot_of},
@@ -20,10 +19,11 @@ use super::{
 };
 use crate::{
     backend::{
-        BackendError, Begin, Begun, ErrorKind, Fence, Found, Lifetimes, Owner, ProcessState, PurgeNumber, Reason,
-        Record, Renewed, Tag, Write, WriteKind, WriteNumber, write_log::AcknowledgedWrite,
+        BackendError, Begin, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed, Tag, Tags,
+        Validity, Write, WriteKind, WriteNumber, write_log::AcknowledgedWrite,
     },
     key::Key,
+    protocol::records::{Verdict, judge_record},
 };
 
 /// The state that all clones of a handle share.
@@ -46,99 +46,17 @@ impl Client {
         self.servers.route(|| self.slot(key))
     }
 
-    pub(super) async fn begin(&self, key: &Key, begin: Begin, kind: BeginKind) -> Result<Begun, BackendError> {
-        let mut verdict = self.known_verdict(key);
-        let mut has_led = false;
-        loop {
-            let arrived = self.purges.head_reads.arrive();
-            let begun = on_server!(self.route(key), |server| server.begin(key, begin, verdict, kind));
-            // The caller must give back a lease after an error.
-            let mut begun = begun.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
-            has_led |= matches!(begun, Begun::Lead { .. });
-            let mut found = match &mut begun {
-                Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. } => Some(found),
-                _ => None,
-            };
-            // The reply may show another purge. The work must know all purges from before its start.
-            let checked = match &mut found {
-                Some(found) => self.judge(key, found, arrived).await.map(|is_kept| (!is_kept).then_some(found.fence)),
-                // On a cluster, the head is on another server. A follower needs it to know which purges came before its callers, and
-                // so does the successor of a dead leader.
-                None if self.local.is_cluster() && begin.expects_record != has_led => {
-                    Box::pin(self.purges.sync_purges()).await;
-                    Ok(None)
-                }
-                None if begin.expects_record => self.purges.copy_purges_for_any_key().await.map(|()| None),
-                // A check of a dead leader reads no record, and no head of the list with it.
-                None if has_led => Box::pin(self.purges.compare_purges()).await.map(|()| None),
-                None => Ok(None),
-            };
-
-            match checked {
-                Ok(Some(fence)) => verdict.purged = fence,
-                Ok(None) => match Self::misfit(&begun, &begin) {
-                    // The script has not known the lifetimes, unless this is the record that it was told about.
-                    Some(expired) if expired.0 != verdict.expired.0 => verdict.expired = expired,
-                    _ => return Ok(begun),
-                },
-                // With an old number, the result is purged too early, and never too late.
-                Err(failure) if found.is_none() && failure.kind != ErrorKind::Config => return Ok(begun),
-                Err(failure) if has_led => {
-                    let _ = Box::pin(self.abort(key, begin.owner, Reason::Abandon)).await;
-                    return Err(failure.after_possible_effect().into());
-                }
-                Err(failure) => return Err(failure.into()),
-            }
-
-            self.local.known.remove(key.digest());
-        }
+    /// Returns whether a known purge has removed a record with these tags. That is certain, whereas any use needs the whole verdict.
+    pub(super) fn is_purged(&self, tags: &Tags) -> bool {
+        tags.is_tagged()
+            && tags.last_purge < self.local.purges.last()
+            && tags.last_purge < self.local.ledger.last_removal(tags.tags.iter().copied())
     }
 
-    /// Returns what the known purges say about the record of a key, which spares reading that record and beginning again.
-    fn known_verdict(&self, key: &Key) -> Verdict {
-        let purged = self.local.known.get(key.digest()).filter(|known| self.is_purged(known));
-        if purged.is_some() {
-            self.local.known.remove(key.digest());
-        }
-        let purged = purged.map_or(Fence::NONE, |known| known.fence);
-        Verdict {
-            purged,
-            purged_before: self.local.ledger.last_removal(key.tags().iter().copied().map(Tag)),
-            ..Verdict::default()
-        }
-    }
-
-    pub(super) fn is_purged(&self, known: &KnownRecord) -> bool {
-        known.tags.as_ref().is_some_and(|tags| {
-            tags.last_purge < self.local.purges.last()
-                && tags.last_purge < self.local.ledger.last_removal(tags.tags.iter().copied())
-        })
-    }
-
-    /// Applies the verdict to a record that was just read. Returns `false` if it was removed.
-    async fn judge(&self, key: &Key, found: &mut Found, arrived: Arrived) -> Result<bool, Failure> {
-        let validity = self.purges.judge(key, found, arrived).await?;
-        if let Some((expiry, now)) = validity.expiry() {
-            found.expire(expiry, now);
-        }
-        Ok(validity.is_kept())
-    }
-
-    /// Returns the fence and the lifetimes of the record in a reply, if the reply no longer fits it after an expiry.
-    fn misfit(begun: &Begun, begin: &Begin) -> Option<(Fence, Lifetimes)> {
-        let is_hit = matches!(begun, Begun::Hit(_));
-        let is_lead = matches!(begun, Begun::Lead { .. });
-        let (Begun::Hit(found) | Begun::Stale(found) | Begun::Lead { previous: Some(found), .. }) = begun else {
-            return None;
-        };
-
-        let is_followed = begin.followed > Fence::NONE && found.fence >= begin.followed;
-        let fits = if is_hit {
-            is_followed || found.is_fresh() && found.fence != begin.refreshes
-        } else {
-            is_lead || found.is_usable()
-        };
-        (!fits).then_some((found.fence, found.lifetimes))
+    /// Returns the likely verdict on a record, without asking Redis.
+    pub(super) fn judge_known(&self, known: &KnownRecord, begin: Option<&Begin>) -> Verdict {
+        let is_purged = known.tags.as_ref().is_some_and(|tags| self.is_purged(tags));
+        judge_record(&mut known.info(), &[if is_purged { Validity::Removed } else { Validity::Current }], begin)
     }
 
     /// Writes the keys with one script. They must be on one server.
@@ -185,17 +103,21 @@ impl Client {
     }
 
     pub(super) async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), BackendError> {
-        Ok(on_server!(self.route(key), |server| server.abort(key, owner, reason))?)
+        let known = self.local.known.get(key.digest());
+        let serves_stale = known.is_some_and(|known| self.judge_known(&known, None) >= Verdict::Usable);
+        Ok(on_server!(self.route(key), |server| server.abort(key, owner, reason, serves_stale))?)
     }
 
-    pub(super) async fn unless_purged(
+    /// Applies the verdict to the result of a plain read, which comes with the effect of the writes to its key.
+    pub(super) async fn unless_removed(
         &self,
         key: &Key,
-        found: Option<Found>,
+        read: Option<(Found, Validity)>,
         arrived: Arrived,
     ) -> Result<Option<Found>, BackendError> {
-        if let Some(mut found) = found
-            && self.judge(key, &mut found, arrived).await?
+        if let Some((mut found, of_key)) = read
+            && let of_tags = self.purges.judge(key, &found, arrived).await?
+            && found.judge(&[of_key, of_tags], None) > Verdict::Removed
         {
             return Ok(Some(found));
         }

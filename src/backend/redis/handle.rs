@@ -8,12 +8,12 @@ use tokio::{
 };
 
 use super::{
+    begin::BeginKind,
     client::Client,
     error::label,
     hit,
     leases::{LINGER, UPKEEP},
     local::Local,
-    server::BeginKind,
     topology::{Servers, on_server},
 };
 use crate::{
@@ -250,7 +250,7 @@ impl Backend for Redis {
             let near_read = self.0.local.start_near_read(key);
             let arrived = self.0.purges.head_reads.arrive();
             let found = on_server!(self.0.route(key), |server| server.get(key))?;
-            let found = self.0.unless_purged(key, found, arrived).await?;
+            let found = self.0.unless_removed(key, found, arrived).await?;
             self.0.local.keep_near_copy(key, near_read, found.as_ref());
             Ok(found)
         };
@@ -412,7 +412,10 @@ impl Extras for Redis {
     }
 
     fn is_known_fresh(&self, key: &Key) -> Option<bool> {
-        Some(hit::known_fresh(&self.0, key).is_some_and(|(known, _)| !self.0.is_purged(&known)))
+        Some(
+            hit::known_fresh(&self.0, key)
+                .is_some_and(|(known, _)| !known.tags.is_some_and(|tags| self.0.is_purged(&tags))),
+        )
     }
 
     #[cfg(feature = "idempotency")]

@@ -17,7 +17,7 @@ use super::{
     topology::ServerRef,
 };
 use crate::{
-    backend::{BackendError, Fence, Found},
+    backend::{BackendError, Fence, Found, Validity},
     key::Key,
     monitor::time_round_trip,
 };
@@ -63,7 +63,7 @@ async fn read(
         Some(found) if found.fence > known.fence => Box::pin(with_age(server, key, found, size)).await?,
         _ => None,
     };
-    let found = client.unless_purged(key, found, arrived).await?;
+    let found = client.unless_removed(key, found.map(|found| (found, Validity::Current)), arrived).await?;
 
     client.local.keep_near_copy(key, near_read, found.as_ref());
     Ok(found)

@@ -13,12 +13,9 @@ type State = (u64, u64, u64, Vec<u8>);
 impl Server {
     /// Returns a small read whose reply is nil unless the key may have a copy.
     pub(super) fn read_copy_fence(&self, key: &Key) -> Cmd {
-        self.read_field(key, "af")
-    }
-
-    /// Returns the read of the copy, valid or not.
-    pub(super) fn read_copy(&self, key: &Key) -> Cmd {
-        self.read_field(key, "a")
+        let mut read = redis::cmd("HGET");
+        read.arg(self.local.names.state(key)).arg("af");
+        read
     }
 
     pub(super) async fn copy_of_result(&self, key: &Key) -> Result<Option<Found>, Failure> {
@@ -26,12 +23,6 @@ impl Server {
         read.arg(self.local.names.state(key)).arg(&["f", "af", "at", "a"]);
         let [state, clock] = self.results.reads([read, redis::cmd("TIME")]).await?;
         Ok(valid_copy(key, state, clock))
-    }
-
-    fn read_field(&self, key: &Key, field: &str) -> Cmd {
-        let mut read = redis::cmd("HGET");
-        read.arg(self.local.names.state(key)).arg(field);
-        read
     }
 }
 

@@ -86,7 +86,11 @@
 
 #[cfg(feature = "idempotency")]
 mod attempts;
+#[expect(clippy::disallowed_methods, reason = "notes when a record was read")]
+mod begin;
 mod builder;
+#[expect(clippy::disallowed_methods, reason = "stores a record under a random key")]
+mod check;
 mod client;
 mod connection;
 mod credentials;

@@ -4,10 +4,6 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use redis::Cmd;
 
-/// The line at which a script receives the shared functions, if not at its start. Lua creates each function again on every call, so a
-/// script can handle its most common case above this line.
-const SHARED_FUNCTIONS: &str = "-- The shared functions are inserted here.";
-
 /// The constants in `fields.lua`, with their values.
 static FIELDS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
     let definitions = include_str!("scripts/fields.lua").lines().filter_map(|line| line.strip_prefix("local "));
@@ -184,9 +180,7 @@ pub(super) struct ScriptCall<'a> {
 
 impl Script {
     fn new(files: &[&str]) -> Self {
-        let (own, shared) = files.split_last().expect("a script has a file");
-        let (before, after) = own.split_once(SHARED_FUNCTIONS).unwrap_or(("", own));
-        let source = with_field_names(&[before, &shared.join("\n"), "\n", after].concat());
+        let source = with_field_names(&files.join("\n"));
         Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
 
@@ -234,14 +228,5 @@ mod tests {
     fn only_whole_constants_become_field_names() {
         let source = "f(FENCE,VARIANT_FENCE, MAX_FENCE, NO_FIELD)[FENCE2] .. OWNER";
         assert_eq!(with_field_names(source), "f('f','g', MAX_FENCE, '')[FENCE2] .. 'o'");
-    }
-
-    /// Fails if the marked line in a script is reworded, so that each miss creates all shared functions again.
-    #[test]
-    fn usual_miss_returns_before_any_function_is_defined() {
-        for script in [&BEGIN, &COMPLETE] {
-            let (before_functions, _) = script.source.split_once("local function").unwrap();
-            assert!(before_functions.contains("\n  return "), "{before_functions}");
-        }
     }
 }

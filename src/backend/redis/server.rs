@@ -1,7 +1,6 @@
 //! One Redis server: the connections to it, its state as far as this process knows it, and the operations on its keys.
 
 use std::{
-    borrow::Cow,
     fmt,
     sync::{Arc, Mutex},
     time::Duration,
@@ -21,7 +20,7 @@ use super::{
         managed_connection::{ManagedConnection, Purpose},
         probes::{WriteProbe, follow_changes, retry_restart_check, send_pings},
         proofs::Prover,
-        reply::{body, body_at, number, number_or_zero},
+        reply::{body, number},
         subscription::Subscription,
     },
     data::{
@@ -29,7 +28,7 @@ use super::{
         lags::{longest_lag, read_lags},
         names::{hex, node_suffix},
         record,
-        writes::{expire, writes_in},
+        writes::expiry_in,
     },
     error::Failure,
     eviction::EvictionPolicy,
@@ -37,16 +36,15 @@ use super::{
     local::Local,
     reports::Reports,
     script::{self, ScriptCall},
-    topology::slot::{Slot, slot_of},
     watchdog::Watchdog,
 };
 use crate::{
     backend::{
-        Begin, Begun, Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, PurgeNumber, Reason, Record,
-        Superseded, Tags, Uncacheable, Write, WriteKind, Written, written::StoreClock,
+        Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded, Uncacheable,
+        Validity, Write, WriteKind,
     },
     key::Key,
-    protocol::{lease::HANDED_OVER, time},
+    protocol::lease::HANDED_OVER,
     sync::lock,
 };
 
@@ -58,15 +56,6 @@ const ATTEMPTS: u32 = 3;
 
 /// The lifetime of an uploaded record that no script has stored.
 const UPLOAD_TTL: Duration = Duration::from_secs(30);
-
-// The replies of `begin.lua`.
-const HIT: u64 = 1;
-const LEAD: u64 = 2;
-const FOLLOW: u64 = 3;
-const STALE: u64 = 4;
-const UNCACHEABLE: u64 = 5;
-const POISONED: u64 = 6;
-const EXPIRED: u64 = 7;
 
 // The replies of `complete.lua`.
 const SUPERSEDED: u64 = 0;
@@ -80,7 +69,7 @@ const AWAITED: u64 = 4;
 pub(super) struct Server {
     pub(super) local: Local,
     pub(super) endpoint: Arc<Endpoint>,
-    clock: Arc<ServerClock>,
+    pub(super) clock: Arc<ServerClock>,
     pub(super) subscription: Arc<Subscription>,
     pub(super) reports: Reports,
     pub(super) commands: Arc<Connection>,
@@ -225,7 +214,8 @@ impl fmt::Debug for Server {
 
 /// Reads of a record without a script.
 impl Server {
-    pub(super) async fn get(&self, key: &Key) -> Result<Option<Found>, Failure> {
+    /// Returns the record, and the effect of the writes to its key.
+    pub(super) async fn get(&self, key: &Key) -> Result<Option<(Found, Validity)>, Failure> {
         self.health.check_reads()?;
         let name = self.local.names.record(key);
         let connection = self.connection_for(key);
@@ -244,7 +234,8 @@ impl Server {
             self.health.check_restart()?;
             let record = purges.record_in(reply, gaps);
             let (Value::Int(left @ 0..), Some(bytes)) = (left, body(record)) else {
-                return if has_copy { Box::pin(self.copy_of_result(key)).await } else { Ok(None) };
+                let copy = if has_copy { Box::pin(self.copy_of_result(key)).await? } else { None };
+                return Ok(copy.map(|found| (found, Validity::Current)));
             };
             let left = Duration::from_millis(left.unsigned_abs());
             let is_expired = record::is_expired(&bytes);
@@ -253,31 +244,31 @@ impl Server {
             };
             // A remaining lifetime above the total one belongs to the record that was replaced.
             let Some(age) = found.lifetimes.keep.checked_sub(left) else { continue };
-            let found = Found { age, ..found };
-            return if is_expired || found.fence <= epoch {
-                Box::pin(self.unless_removed(key, found)).await
-            } else {
-                Ok(Some(found))
-            };
+            let was_written = is_expired || found.fence <= epoch;
+            let of_key =
+                if was_written { Box::pin(self.effect_of_writes(key, found.fence)).await? } else { Validity::Current };
+            return Ok(Some((Found { age, ..found }, of_key)));
         }
         Ok(None)
     }
 
-    /// Returns a record that was invalidated, with its shortened fresh time, if it was only expired.
-    async fn unless_removed(&self, key: &Key, mut found: Found) -> Result<Option<Found>, Failure> {
+    /// Returns whether the writes to a key have removed its record with this fence, or have only expired it.
+    async fn effect_of_writes(&self, key: &Key, fence: Fence) -> Result<Validity, Failure> {
         let mut read = redis::cmd("HMGET");
         read.arg(self.local.names.state(key.primary())).arg(&["v", "y", "h", "t", "e3", "e4"]);
         let [state, clock] = self.commands.reads([read, redis::cmd("TIME")]).await?;
         let (Value::Array(state), Ok((seconds, micros))) = (state, redis::from_redis_value_ref::<(u64, u64)>(&clock))
         else {
-            return Ok(None);
+            return Ok(Validity::Removed);
         };
-        let Ok([epoch, expired, removed, writes @ ..]) = <[Value; 6]>::try_from(state) else { return Ok(None) };
-        if key.is_variant() && (epoch != expired || found.fence <= epoch_in(removed)) {
-            return Ok(None);
-        }
-        expire(&mut found, &writes, seconds.saturating_mul(1_000_000).saturating_add(micros));
-        Ok(Some(found))
+        Ok(match <[Value; 6]>::try_from(state) {
+            Ok([epoch, expired, removed, writes @ ..])
+                if !key.is_variant() || epoch == expired && fence > epoch_in(removed.clone()) =>
+            {
+                expiry_in(&writes, fence, seconds.saturating_mul(1_000_000).saturating_add(micros))
+            }
+            _ => Validity::Removed,
+        })
     }
 
     /// Returns the command that reads the variant epoch of a key: records with a fence up to it are invalidated.
@@ -291,12 +282,12 @@ impl Server {
     }
 
     /// Returns the connection on which the record of `key` is read.
-    fn connection_for(&self, key: &Key) -> &Connection {
+    pub(super) fn connection_for(&self, key: &Key) -> &Connection {
         self.connection(self.known_size(key))
     }
 
     /// The same, for a record that is probably large.
-    fn connection_for_result(&self, key: &Key) -> &Connection {
+    pub(super) fn connection_for_result(&self, key: &Key) -> &Connection {
         if self.known_size(key) > LARGE_BODY { &self.bodies } else { &self.results }
     }
 
@@ -311,31 +302,6 @@ pub(super) fn epoch_in(reply: Value) -> Fence {
     epoch.map_or(Fence(u64::MAX), Fence)
 }
 
-/// A record as `begin.lua` saw it.
-struct SeenRecord {
-    fence: Fence,
-    age: Duration,
-}
-
-/// What the caller of `begin.lua` knows about the records that the script may find.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Verdict {
-    /// The record with this fence is purged, and is deleted.
-    pub(super) purged: Fence,
-    /// So is any record whose work began before this purge.
-    pub(super) purged_before: PurgeNumber,
-    /// The record with this fence has expired, and has these lifetimes left.
-    pub(super) expired: (Fence, Lifetimes),
-}
-
-/// What a begin is for, beside its flight.
-#[derive(Clone, Copy)]
-pub(super) enum BeginKind {
-    Plain,
-    /// Its lease and its result must not be evicted.
-    Job,
-}
-
 /// The script that stores a record.
 #[derive(Clone, Copy)]
 enum Storing {
@@ -343,164 +309,8 @@ enum Storing {
     Put,
 }
 
-/// Returns the digits of a number. Most arguments of a begin are zero, and need no allocation.
-fn digits(number: u64) -> Cow<'static, str> {
-    if number == 0 { "0".into() } else { number.to_string().into() }
-}
-
 /// The scripts for one key. Each is one round trip to Redis.
 impl Server {
-    /// A record that a write has expired is a hit at any age, until it is in the `verdict`.
-    pub(super) async fn begin(
-        &self,
-        key: &Key,
-        begin: Begin,
-        verdict: Verdict,
-        kind: BeginKind,
-    ) -> Result<Begun, Failure> {
-        // Armed before the name of the inbox is read, as `Subscription` requires.
-        let watch = self.local.watches.arm(key);
-
-        let (name, state, family) = self.names_of(key);
-        let owner = hex(&begin.owner.0.to_be_bytes());
-        let lease = micros(begin.lease);
-        let followed = digits(begin.followed.0);
-        let retention = &self.leases.retention;
-        let refreshes = digits(begin.refreshes.0);
-        let purged = digits(verdict.purged.0);
-        let purged_before = digits(verdict.purged_before.0);
-        let expired = digits(verdict.expired.0.0);
-        let [fresh, stale] = [verdict.expired.1.fresh, verdict.expired.1.stale]
-            .map(|time| digits(time.as_millis().try_into().unwrap_or(u64::MAX)));
-
-        let purges = &self.local.purges;
-        let mut read = begin.expects_record.then(|| purges.read_with(&name));
-        for attempt in 1..=ATTEMPTS {
-            self.health.check()?;
-            self.health.check_reads()?;
-            if begin.followed == Fence::NONE {
-                // A caller that followed another replica has waited already, and its result may be there.
-                self.health.check_pace()?;
-            }
-
-            let inbox = hex(&self.subscription.inbox().await?.0);
-            // A record that cannot be used, such as one of another key, would be found again and again.
-            let ignore_record: &[u8] = if attempt < ATTEMPTS { b"0" } else { b"1" };
-            let checks_policy = matches!(kind, BeginKind::Job) && self.policy.is_due();
-            let job = [b'0' + u8::from(matches!(kind, BeginKind::Job)) + u8::from(checks_policy)];
-            let args: [&[u8]; 15] = [
-                owner.as_bytes(),
-                inbox.as_bytes(),
-                lease.as_bytes(),
-                retention.as_bytes(),
-                self.local.names.channel().as_bytes(),
-                &key.digest().0,
-                purged_before.as_bytes(),
-                purged.as_bytes(),
-                followed.as_bytes(),
-                refreshes.as_bytes(),
-                ignore_record,
-                expired.as_bytes(),
-                fresh.as_bytes(),
-                stale.as_bytes(),
-                &job,
-            ];
-            let zeros = args.iter().rev().take_while(|arg| **arg == b"0").count();
-            let args = &args[..args.len() - zeros];
-            let keys = [&*name, &*state];
-            let call = script::BEGIN.call(&keys, args).in_family(family.as_deref());
-
-            // A follower reads the result itself mostly because that is too large for a notice. Its regular check of the leader can
-            // find the result before the notice arrives.
-            let reads_result = begin.followed > Fence::NONE && read.is_some();
-            let connection = if reads_result { self.connection_for_result(key) } else { self.connection_for(key) };
-
-            let sent = Instant::now();
-            let gaps = purges.gaps();
-            // The last attempt finds only a record that it has restored, which a full server may evict before the next command.
-            let read_copy = (attempt == ATTEMPTS).then(|| self.read_copy(key));
-            let after = read_copy.as_ref().or(read.as_ref());
-            let (reply, body) = match kind {
-                BeginKind::Job => {
-                    let replies = Box::pin(self.run_lasting(connection, &script::BEGIN, &keys, args, after)).await?;
-                    let leads = matches!(replies.0, Value::Int(_)) || matches!(number(&replies.0, 0), Ok(LEAD));
-                    self.policy.judge(&replies.0, checks_policy && leads)?;
-                    replies
-                }
-                BeginKind::Plain => connection.run_between(None, &call, after).await?,
-            };
-            let body = if read.is_some() && read_copy.is_none() { purges.record_in(body, gaps) } else { body };
-
-            if let Value::Int(_) = reply {
-                // The usual lead is a bare fence, because an array costs Redis more to convert.
-                let fence = Fence(number(&reply, 0)?);
-                self.clock.set(sent, fence);
-                return Ok(Begun::Lead { fence, failures: 0, is_uncacheable: false, previous: None, watch });
-            }
-
-            if read.is_none() && has_record(&reply)? {
-                read = Some(purges.read_with(&name));
-                continue;
-            }
-
-            // The record can be replaced between the script and the read. Its fence shows that.
-            let code = number(&reply, 0)?;
-            let found = |seen: SeenRecord| match verdict.expired {
-                (fence, left) if fence == seen.fence => {
-                    self.expired(key, body, &seen).map(|found| found.expired_with(left))
-                }
-                _ if code == EXPIRED => self.expired(key, body, &seen),
-                _ => self.remember(key, body, &seen, sent),
-            };
-            match code {
-                EXPIRED => {
-                    if let Some(mut found) = found(seen(&reply, 1)?) {
-                        let now = number(&reply, 3)?;
-                        let writes = reply.as_sequence().and_then(|values| values.get(4)?.as_sequence());
-                        expire(&mut found, writes.unwrap_or_default(), now);
-                        return Ok(Begun::Hit(found));
-                    }
-                }
-                HIT => {
-                    if let Some(found) = found(seen(&reply, 1)?) {
-                        return Ok(Begun::Hit(found));
-                    }
-                }
-                LEAD => {
-                    let previous = if has_record(&reply)? { found(seen(&reply, 3)?) } else { None };
-                    let failures = u32::try_from(number_or_zero(&reply, 2)?).unwrap_or(u32::MAX);
-                    let fence = Fence(number(&reply, 1)?);
-                    let is_uncacheable = number_or_zero(&reply, 5)? == 1;
-                    self.clock.set(sent, fence);
-                    let clock = StoreClock::new(time::Instant::from_micros(fence.0));
-                    let watch = watch.given_up(number_or_zero(&reply, 6)? == 1);
-                    let watch =
-                        watch.with_written(writes_in(body_at(reply, 7)).map(|writes| Written { writes, clock }));
-                    return Ok(Begun::Lead { fence, failures, is_uncacheable, previous, watch });
-                }
-                FOLLOW => {
-                    let left = Duration::from_micros(number(&reply, 2)?);
-                    let fence = Fence(number(&reply, 1)?);
-                    let watch = watch.given_up(number(&reply, 3)? == 1).after_failures(number(&reply, 4)?);
-                    let head = body_at(reply, 5).and_then(|head| record::read(head, key, fence));
-                    return Ok(Begun::Follow { fence, left, watch: watch.with_offer(head) });
-                }
-                STALE => {
-                    if let Some(found) = found(seen(&reply, 1)?) {
-                        return Ok(Begun::Stale(found));
-                    }
-                }
-                UNCACHEABLE => return Ok(Begun::Uncacheable(Duration::from_micros(number(&reply, 1)?))),
-                POISONED => return Ok(Begun::Poisoned),
-                _ => return Err(Failure::unexpected_reply(&reply)),
-            }
-        }
-
-        let message =
-            "redis returned a record that it was asked to ignore; check that all replicas run the same version";
-        Err(Failure::new(ErrorKind::Protocol, message))
-    }
-
     /// `sent` is the time from which the lifetimes of the record count. It stays the same if the command is sent again.
     pub(super) async fn complete(
         &self,
@@ -551,7 +361,14 @@ impl Server {
         }
     }
 
-    pub(super) async fn abort(&self, key: &Key, owner: Owner, reason: Reason) -> Result<(), Failure> {
+    /// With `serves_stale`, callers receive a stale record while this flight runs.
+    pub(super) async fn abort(
+        &self,
+        key: &Key,
+        owner: Owner,
+        reason: Reason,
+        serves_stale: bool,
+    ) -> Result<(), Failure> {
         let (name, state, family) = self.names_of(key);
         let (reason, Uncacheable { ttl, waited, evicts }) = match reason {
             Reason::Retry => ("retry", Uncacheable::default()),
@@ -565,7 +382,7 @@ impl Server {
         let retention = &self.leases.retention;
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
         let scope = self.scope_of_copies();
-        let args: [&[u8]; 9] = [
+        let args: [&[u8]; 10] = [
             owner.as_bytes(),
             reason.as_bytes(),
             retention.as_bytes(),
@@ -575,6 +392,7 @@ impl Server {
             flag(waited),
             flag(evicts),
             scope.as_bytes(),
+            flag(serves_stale),
         ];
         let keys = [&*name, &*state];
         let call = script::ABORT.call(&keys, &args).in_family(family.as_deref());
@@ -654,23 +472,6 @@ impl Server {
         }
     }
 
-    /// Decodes the record that the script saw, and remembers it. Returns `None` if `reply` is another record, or may be from a snapshot.
-    fn remember(&self, key: &Key, reply: Value, seen: &SeenRecord, sent: Instant) -> Option<Found> {
-        self.health.check_restart().ok()?;
-        let bytes = body(reply)?;
-        let size = bytes.len();
-        let found = Found { age: seen.age, ..record::read(bytes, key, seen.fence)? };
-        self.local.known.insert(key.digest(), KnownRecord::new(&found, size, sent));
-        Some(found)
-    }
-
-    /// Like [`remember`](Self::remember), for an expired record. A plain read would not show its expiry, so it is not remembered.
-    fn expired(&self, key: &Key, reply: Value, seen: &SeenRecord) -> Option<Found> {
-        self.health.check_restart().ok()?;
-        let found = record::decode_even_expired(body(reply)?)?.of(key)?;
-        (found.fence == seen.fence).then_some(Found { age: seen.age, ..found })
-    }
-
     /// Runs a script that stores a record.
     ///
     /// A small record is an argument, and the script publishes it to waiting replicas. A large one is uploaded in the same
@@ -736,23 +537,10 @@ impl Server {
     }
 
     /// Returns the names of a key's record and state, and for a variant that of the state of its primary key.
-    fn names_of(&self, key: &Key) -> (String, String, Option<String>) {
+    pub(super) fn names_of(&self, key: &Key) -> (String, String, Option<String>) {
         let (record, state) = self.local.names.record_and_state(key);
         (record, state, self.local.names.family(key))
     }
-}
-
-fn seen(reply: &Value, index: usize) -> Result<SeenRecord, Failure> {
-    Ok(SeenRecord { fence: Fence(number(reply, index)?), age: Duration::from_millis(number(reply, index + 1)?) })
-}
-
-/// Returns whether the reply to a begin describes a record.
-fn has_record(reply: &Value) -> Result<bool, Failure> {
-    Ok(match number(reply, 0)? {
-        HIT | STALE | EXPIRED => true,
-        LEAD => number_or_zero(reply, 3)? > 0,
-        _ => false,
-    })
 }
 
 fn upload_lost() -> Failure {
@@ -830,70 +618,13 @@ fn owner_in(reply: &Value) -> Option<Owner> {
     u128::from_str_radix(str::from_utf8(&digits).ok()?, 16).ok().map(Owner)
 }
 
-/// Finds out whether a server has everything that this crate needs, and names what it lacks.
-impl Server {
-    /// Tries the commands of the scripts, and caches a record, with a random key whose slot is `owned`.
-    pub(super) async fn check(&self, owned: impl Fn(Slot) -> bool) -> Result<(), Failure> {
-        self.connected().await?;
-        let key = loop {
-            let key = Key::builder("check").part(rand::random::<u128>().to_be_bytes()).finish();
-            if owned(slot_of(&self.local.names.state(&key))) {
-                break key;
-            }
-        };
-
-        let server = self.tested();
-        let (record, state) = self.local.names.record_and_state(&key);
-
-        let args = [self.local.names.channel().as_bytes()];
-        let keys = [&*record, &*state];
-        let call = script::CHECK.call(&keys, &args);
-        if let reply @ Value::Array(_) = server.commands.run(&call).await? {
-            let (lacking, error): (String, String) =
-                redis::from_redis_value_ref(&reply).map_err(|_| Failure::unexpected_reply(&reply))?;
-            return Err(Failure::in_script(&lacking, &error));
-        }
-
-        let cached = server.check_flight(&key).await;
-        // Nothing uses this key again.
-        self.local.known.remove(key.digest());
-        let removed = server.commands.command(redis::cmd("UNLINK").arg(record).arg(state)).await;
-        cached.and(removed.map(drop))
-    }
-
-    /// Leads a flight, stores its result, and reads that both with a script and without one.
-    async fn check_flight(&self, key: &Key) -> Result<(), Failure> {
-        let owner = Owner(rand::random());
-        let lease = Duration::from_secs(60);
-        let begin = Begin { owner, lease, followed: Fence::NONE, refreshes: Fence::NONE, expects_record: false };
-        let lost = || {
-            Failure::new(
-                ErrorKind::Refused,
-                "redis did not return a record that it had just stored; raise maxmemory if it is evicting",
-            )
-        };
-        let Begun::Lead { fence, .. } = self.begin(key, begin, Verdict::default(), BeginKind::Plain).await? else {
-            return Err(lost());
-        };
-
-        let lifetimes = Lifetimes { fresh: lease, ..Lifetimes::default() };
-        let record =
-            Record { lifetimes, cost: Duration::ZERO, trace: None, tags: Tags::default(), payload: "check".into() };
-        self.complete(key, owner, fence, &record, Instant::now()).await?;
-
-        let begun =
-            self.begin(key, Begin { expects_record: true, ..begin }, Verdict::default(), BeginKind::Plain).await?;
-        if matches!(begun, Begun::Hit(_)) && self.get(key).await?.is_some() { Ok(()) } else { Err(lost()) }
-    }
-}
-
 /// The time of the server at a point of the local clock, from the last new fence. Fences are times.
 #[derive(Debug, Default)]
-struct ServerClock(Mutex<Option<(Instant, Fence)>>);
+pub(super) struct ServerClock(Mutex<Option<(Instant, Fence)>>);
 
 impl ServerClock {
     /// Records a fence from the reply to a command that was sent at `sent`.
-    fn set(&self, sent: Instant, fence: Fence) {
+    pub(super) fn set(&self, sent: Instant, fence: Fence) {
         *lock(&self.0) = Some((sent, fence));
     }
 

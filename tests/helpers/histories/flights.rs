@@ -340,6 +340,8 @@ pub async fn on_backend<B: Backend + Extras>(
 ) -> Vec<Step> {
     let mut fences: [Fences; KEYS] = Default::default();
     let mut watches: HashMap<Place, Watch> = HashMap::new();
+    // Only the replica that has begun a flight knows whether it serves a stale record.
+    let mut last_leaders = [0; KEYS];
     let mut leaders = HashMap::new();
     let mut steps = Vec::new();
     for (number, ((at, op), (_, expected))) in (1_u64..).zip(history.iter().zip(expected)) {
@@ -368,6 +370,7 @@ pub async fn on_backend<B: Backend + Extras>(
                 };
                 if matches!(begun, Begun::Lead { .. }) {
                     leaders.insert((*at, of), replica);
+                    last_leaders[*at] = replica;
                 }
                 Reply::new(begun.map(|found| read(fences, &found), keep), fences)
             }
@@ -380,7 +383,7 @@ pub async fn on_backend<B: Backend + Extras>(
                 Reply::Completed(first.complete(key, owner(of), fences.pick(fence), record).await.unwrap())
             }
             Op::Abort { owner: of, kind } => {
-                first.abort(key, owner(of), reason(kind)).await.unwrap();
+                replicas[last_leaders[*at]].abort(key, owner(of), reason(kind)).await.unwrap();
                 Reply::Done
             }
             Op::HandOver { owner: of } => {

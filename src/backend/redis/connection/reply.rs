@@ -17,20 +17,18 @@ pub(crate) fn number(reply: &Value, index: usize) -> Result<u64, Failure> {
     }
 }
 
-/// Returns the number at `index` of an array, or zero if the array is shorter: scripts leave out zeros at the end.
-pub(crate) fn number_or_zero(reply: &Value, index: usize) -> Result<u64, Failure> {
-    match reply {
-        Value::Array(values) if values.len() <= index => Ok(0),
-        _ => number(reply, index),
-    }
-}
-
 /// Returns the bytes of a string, or `None` for any other reply.
 pub(crate) fn body(reply: Value) -> Option<Bytes> {
     match reply {
         Value::BulkString(bytes) => Some(Bytes::from(bytes)),
         _ => None,
     }
+}
+
+/// Moves the value at `index` out of an array. A missing one is nil.
+pub(crate) fn take(reply: &mut Value, index: usize) -> Value {
+    let Value::Array(values) = reply else { return Value::Nil };
+    values.get_mut(index).map_or(Value::Nil, |value| std::mem::replace(value, Value::Nil))
 }
 
 /// Returns the bytes of the string at `index` of an array.

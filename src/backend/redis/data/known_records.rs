@@ -1,4 +1,4 @@
-//! Records that this process knows to be fresh.
+//! The records that this process has last read or written, with their lifetimes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 use super::record;
 use crate::{
-    backend::{Fence, Found, Tags},
+    backend::{Fence, Found, Lifetimes, Tags},
     key::{Digest, Key},
+    protocol::lease::RecordInfo,
 };
 
 /// The greatest number of known records.
@@ -30,6 +31,8 @@ pub(crate) struct KnownRecord {
     pub(crate) stored: Instant,
     /// The end of its fresh time. It can be replaced or deleted earlier, which a read detects by its fence.
     pub(crate) fresh_until: Instant,
+    /// The length of its stale window.
+    stale: Duration,
     /// The size of the whole record in bytes. It may have been compressed to less.
     pub(crate) size: usize,
     /// They show without a read that the record is purged. `None` if it has none, or too many.
@@ -41,9 +44,22 @@ impl KnownRecord {
     pub(crate) fn new(found: &Found, size: usize, sent: Instant) -> Self {
         let Found { fence, age, lifetimes, ref tags, .. } = *found;
         let stored = sent.checked_sub(age).unwrap_or(sent);
-        let left = Duration::from_millis(record::millis(lifetimes.fresh)).saturating_sub(age);
+        // The clock may not reach back as far as the age.
+        let fresh = Duration::from_millis(record::millis(lifetimes.fresh)).saturating_sub(age - (sent - stored));
         let tags = (tags.is_tagged() && tags.tags.len() <= MAX_TAGS).then(|| Arc::new(tags.clone()));
-        Self { fence, stored, fresh_until: sent.checked_add(left).unwrap_or(sent), size, tags }
+        Self {
+            fence,
+            stored,
+            fresh_until: stored.checked_add(fresh).unwrap_or(stored),
+            stale: lifetimes.stale,
+            size,
+            tags,
+        }
+    }
+
+    pub(crate) fn info(&self) -> RecordInfo {
+        let lifetimes = Lifetimes { fresh: self.fresh_until - self.stored, stale: self.stale, keep: Duration::ZERO };
+        RecordInfo { fence: self.fence, age: self.stored.elapsed(), lifetimes }
     }
 }
 
@@ -86,6 +102,11 @@ impl KnownRecords {
         }
     }
 
+    /// Inserts the record that Redis has, although it may have lost a later one.
+    pub(crate) fn replace(&self, key: Digest, known: KnownRecord) {
+        self.records.insert(key, known);
+    }
+
     pub(crate) fn remove(&self, key: Digest) {
         self.records.remove(&key);
     }
@@ -103,7 +124,7 @@ mod tests {
 
     fn known(fence: u64) -> KnownRecord {
         let now = Instant::now();
-        KnownRecord { fence: Fence(fence), stored: now, fresh_until: now, size: 0, tags: None }
+        KnownRecord { fence: Fence(fence), stored: now, fresh_until: now, stale: Duration::ZERO, size: 0, tags: None }
     }
 
     #[test]

@@ -17,7 +17,7 @@
 //!
 //! The checksum finds records that lost or changed some bytes on their way. It does not protect against forged ones.
 //!
-//! Numbers are big-endian. The Lua scripts read the first 36 bytes, and `begin.lua` also the last purge. `put.lua` writes the
+//! Numbers are big-endian. The Lua scripts read only the first 12 bytes. `put.lua` writes the
 //! fence, and `complete.lua` the total lifetime.
 //!
 //! # Fields
@@ -45,8 +45,8 @@
 //!
 //! - Add data that older readers can ignore as an optional field.
 //! - Add data that changes the meaning of the key or the payload, such as another compression, as a required field.
-//! - Keep the version and the first 56 bytes, because any other header is a miss for the rest of the fleet. `read_record_header` in `flight.lua`
-//!   reads them as well.
+//! - Keep the version and the first 56 bytes, because any other header is a miss for the rest of the fleet. `read_record_fence` in `flight.lua`
+//!   reads the first 12 as well.
 //! - Never use a number again.
 
 use std::{ops::Range, time::Duration};
@@ -113,7 +113,7 @@ pub(crate) const MAX_FENCE: u64 = 1 << 52;
 /// The longest lifetime that is written: 34 years. Longer ones could exceed the exact range of Lua numbers.
 const MAX_MILLIS: u64 = 1 << 40;
 
-/// The longest lifetime that is accepted. `flight.lua` has the same limit.
+/// The longest lifetime that is accepted.
 const MAX_ACCEPTED: Duration = Duration::from_millis(2 * MAX_MILLIS);
 
 /// Returns whole milliseconds, rounded up, so that only zero becomes zero.

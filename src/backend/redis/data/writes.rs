@@ -4,7 +4,7 @@ use bytes::Bytes;
 use redis::Value;
 
 use crate::{
-    backend::Found,
+    backend::{Fence, Validity},
     protocol::{
         time::{Instant, Store},
         writes::{Expiry, History, WriteKind, Writes},
@@ -47,12 +47,12 @@ fn history_in(fields: &[Value]) -> History {
     history
 }
 
-/// Shortens the fresh time of a record that a write has expired. `now` is the time of the server in microseconds.
-pub(crate) fn expire(found: &mut Found, fields: &[Value], now: u64) {
+/// Returns the expiry of the record with this fence, given the fields `t`, `e3` and `e4`. `now` is the time of the server in microseconds.
+pub(crate) fn expiry_in(fields: &[Value], fence: Fence, now: u64) -> Validity {
     let now = Instant::from_micros(now);
     // The time of a write can equal the greatest fence that it expires.
-    let began = Instant::from_micros(found.fence.0 - 1);
+    let began = Instant::from_micros(fence.0 - 1);
     // If the state was evicted, the record may have expired as soon as it was stored.
     let expiry = history_in(fields).expiry(began, now).unwrap_or(Expiry { at: Instant::ZERO, keeps_stale: true });
-    found.expire(expiry, now);
+    Validity::Expired { expiry, now }
 }

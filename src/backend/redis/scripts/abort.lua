@@ -13,6 +13,7 @@ local uncacheable_length = tonumber(ARGV[6]) -- us
 local has_local_followers = ARGV[7] == '1'   -- callers on the leader's replica have waited
 local is_record_invalid = ARGV[8] == '1'
 local scope = ARGV[9]                        -- see copies.lua
+local is_refresh = ARGV[10] == '1'           -- callers receive a stale record, so none of them waits
 
 local NOT_LEADER, ABORTED = 0, 1
 
@@ -65,9 +66,6 @@ if reason == 'uncacheable' then
   end
 
   local now = server_time()
-  local record = read_record_header(record_key)
-  -- During a refresh, callers receive the stale record, so none of them waits.
-  local is_refresh = record and record.fence > epoch and record.age < record.fresh + record.stale
   local affects_others = is_refresh or has_local_followers or (followers and followers ~= '')
   -- A single result may depend on its request, so only the second in a row makes the key uncacheable.
   local is_confirmed = was_unshared or tonumber(uncacheable_until or 0) > now

@@ -1,166 +1,90 @@
--- Returns a usable record, starts a flight, or joins the current one.
+-- Reports a record that may be a hit, starts a flight, or joins the current one. It only compares the fence of the record
+-- with the caller's guess, and the caller judges the record itself: see `protocol::records`.
 --
 -- For a job, the third key is an index, and `job_functions` returns the functions of lasting.lua and policy.lua.
 
--- Every miss runs this script, and locals are faster to read than globals.
-local KEYS, ARGV = KEYS, ARGV
-
-local record_key, state_key, primary_key = KEYS[1], KEYS[2], KEYS[3] -- only a variant has the last
-
 local owner = ARGV[1]
 local inbox = ARGV[2]
-local lease = ARGV[3]            -- us
-local retention = ARGV[4]        -- of the state (us)
+local lease = ARGV[3]               -- us
+local retention = tonumber(ARGV[4]) -- of the state (us)
 local channel_prefix = ARGV[5]
 local digest = ARGV[6]
--- The caller omits the other arguments from the end while they are 0.
-local last_purge = ARGV[7]       -- the last purge of a tag that all records of this key have
-local purged_fence = ARGV[8]     -- of a record that the caller knows to be purged
-local followed_fence = ARGV[9]   -- the greatest fence that the caller has followed so far
-local refreshed_fence = ARGV[10] -- of a fresh record that the caller refreshes early
-local ignores_record = ARGV[11] == '1' -- the caller cannot use the record: it has another key, or an unknown format
-local expired_fence = ARGV[12]   -- of a record that a write has expired
-local shortened_fresh = ARGV[13] -- the fresh time of that record (ms)
-local shortened_stale = ARGV[14] -- its stale window (ms)
-local job = ARGV[15]             -- '1' for a job, or '2' if the eviction policy must be checked for it too
+local floor, usable_fence, removed_fence = struct.unpack('>I8I8I8', ARGV[7]) -- the guess
+local job = ARGV[8]                 -- '1' for a job, or '2' if the eviction policy must be checked for it too
 
--- Most misses find neither a record nor a state, except that of a primary key whose other variants this replica has asked
--- for. They take the lease as the end of this script does, but with fewer commands, and before any function is defined.
-local found = not purged_fence and redis.call('EXISTS', record_key, state_key, primary_key or state_key)
-local sibling_fence
-if found == 1 and primary_key then
-  local primary = redis.pcall('HMGET', primary_key, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES, LAST_WRITES)
-  local is_registered = primary[3] and string.find(primary[3], inbox, 1, true)
-  sibling_fence = is_registered and not primary[4] and tonumber(primary[1]) and tonumber(primary[2])
-end
-if found == 0 or sibling_fence then
-  local call, format = redis.call, string.format
-  local time = call('TIME')
-  local now, length = time[1] * 1000000 + time[2], lease + 0
-  local next_fence = sibling_fence and math.max(now, sibling_fence + 1) or now
-  local fence, ttl = format('%d', next_fence), format('%d', math.ceil((length + retention) / 1000))
-  call('HSET', state_key, FENCE, fence, OWNER, owner, LEADER_INBOX, inbox,
-    DEADLINE, format('%d', now + length), LEASE_LENGTH, lease)
-  call('PEXPIRE', state_key, ttl)
-  if sibling_fence then
-    call('HSET', primary_key, VARIANT_FENCE, fence)
-  elseif primary_key then
-    call('HSET', primary_key, VARIANT_EPOCH, format('%d', now - 1), VARIANT_FENCE, fence, VARIANT_INBOXES, inbox .. ' ')
-  end
-  if primary_key and (found == 0 or call('PTTL', primary_key) < ttl + 0) then
-    call('PEXPIRE', primary_key, ttl)
-  end
-  return next_fence
-end
+local record_key, state_key, primary_key = KEYS[1], KEYS[2], not job and KEYS[3] or nil
+local for_job = job and job_functions()
 
--- The shared functions are inserted here.
-
--- A reply is a list of one of these codes and its values. Ages are in milliseconds.
-local HIT = 1         -- fence, age
-local LEAD = 2        -- fence, failures, previous fence or 0, its age, 1 if uncacheable, 1 if a retry,
-                      -- last writes if any. If all values but the fence are 0, the reply is only the fence.
+-- A reply is a list of one of these codes, four values about the record (see `reply`), and the values of that code.
+local RECORD = 1      -- none. The record is above the floor.
+local LEAD = 2        -- fence, failures, 1 if uncacheable, 1 if a retry, last writes if any. Or only the bare fence.
 local FOLLOW = 3      -- fence, rest of the lease (us), 1 if it can have a hedge, failures, head of a stream if any
-local STALE = 4       -- fence, age. Another replica refreshes the record.
+local BUSY = 4        -- none. Another replica refreshes the usable record.
 local UNCACHEABLE = 5 -- rest of the uncacheable period (us)
-local POISONED = 6    -- no values. Too many leaders have failed or died.
-local EXPIRED = 7     -- fence, age, now (us), {LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS}. Nothing was changed.
+local POISONED = 6    -- none. Too many leaders have failed or died.
 -- A job that the eviction policy rules out receives the name of that policy instead.
 
 -- The same values as in the model. The times are in microseconds.
 local HEDGE_AFTER, RETRY_WITHIN, POISONED_AFTER = 750000, 1000000, 3
 
-retention, last_purge, followed_fence = tonumber(retention), tonumber(last_purge or 0), tonumber(followed_fence or 0)
-
-local for_job = job and job_functions()
-primary_key = not job and primary_key or nil
-
 local epoch, variant_fence, removed_up_to, last_writes, variant_inboxes = read_variant_epoch(primary_key)
-local record = read_record_header(record_key)
+local stored_fence, is_marked = read_record_fence(record_key)
+stored_fence = stored_fence or 0
 
--- It is read with the state, because a hit needs neither.
-local now
+local is_deleted = stored_fence > 0 and stored_fence == removed_fence
+if is_deleted then
+  redis.call('UNLINK', record_key)
+end
+local record_fence = stored_fence > removed_up_to and not is_deleted and stored_fence or 0
+local record_left = record_fence > 0 and redis.call('PTTL', record_key) or 0
+local restored = false
 
--- `HGETALL` is faster than `HMGET` here, because most keys have no state.
-local function read_whole_state()
-  now = server_time()
-  local fields, state = read_or_reset('HGETALL', state_key), {}
-  for index = 1, #fields, 2 do
-    state[fields[index]] = fields[index + 1]
-  end
-
-  local expires_at = tonumber(state[EXPIRES_AT])
-  if expires_at and expires_at <= now and redis.call('PTTL', state_key) == -1 then
-    redis.call('UNLINK', state_key)
-    return {}
-  end
-  return state
+-- The values about the record are its fence or 0, the rest of its lifetime (ms), its bytes if it was restored, and if a
+-- write has expired it, {now (us), LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS}.
+local function reply(code, ...)
+  local is_expired = record_fence > 0 and (is_marked or record_fence <= epoch)
+  local expiries = is_expired and
+    { math.floor(server_time()), read_state(primary_key or state_key, LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS) }
+  return { code, record_fence, record_left, restored, expiries, ... }
 end
 
--- The result of a job comes back from its copy if it was evicted.
-local state = (not record or ignores_record) and read_whole_state()
-if state and state[RESULT] and state[RESULT_FENCE] == state[FENCE] and state[RESULT_UNTIL] - now >= 1000 then
+if record_fence > floor then
+  return reply(RECORD)
+end
+
+local now, state = server_time(), read_whole_state(state_key)
+if state[EXPIRES_AT] and tonumber(state[EXPIRES_AT]) <= now and redis.call('PTTL', state_key) == -1 then
+  redis.call('UNLINK', state_key)
+  state = {}
+end
+
+-- The result of a job comes back from its copy, because it may have been evicted or damaged.
+if state[RESULT] and state[RESULT_FENCE] == state[FENCE] and state[RESULT_UNTIL] - now >= 1000 and not is_deleted then
+  restored, record_left = state[RESULT], math.floor((state[RESULT_UNTIL] - now) / 1000)
   -- A full server accepts this first write, and then all others.
   redis.call('UNLINK', record_key)
-  redis.call('SET', record_key, state[RESULT], 'PX', digits(math.floor((state[RESULT_UNTIL] - now) / 1000)))
-  record, ignores_record = read_record_header(record_key), false
-end
-
-local is_purged = record and record.fence == tonumber(purged_fence)
-if record and not is_purged and record.fence < last_purge then
-  -- The lease is older than the purge, but queued work may have begun after it. A field of the record has the last
-  -- purge before the work, and only short fields precede it (see record.rs). If the field is not found here, the caller
-  -- judges the record.
-  local PURGE_FIELD = 129
-  local fields, position = record.start, 57
-  while position + 12 <= #fields and not is_purged do
-    local field, length, purge_before_work = struct.unpack('>BI4I8', fields, position)
-    is_purged = field == PURGE_FIELD and purge_before_work < last_purge
-    position = field < PURGE_FIELD and position + 5 + math.floor(length) or #fields
+  redis.call('SET', record_key, restored, 'PX', digits(record_left))
+  record_fence, is_marked = read_record_fence(record_key)
+  record_fence = record_fence or 0
+  if record_fence > floor then
+    return reply(RECORD)
   end
 end
-if is_purged then
-  redis.call('UNLINK', record_key)
-end
 
-local is_usable = record and record.fence > removed_up_to and not ignores_record and not is_purged
-if is_usable then
-  if record.fence == tonumber(expired_fence) then
-    record.fresh, record.stale = tonumber(shortened_fresh or 0), tonumber(shortened_stale or 0)
-  elseif record.is_expired or record.fence <= epoch then
-    -- The caller computes when the record has expired, as it does for an expiry by tag.
-    local history = read_or_reset('HMGET', primary_key or state_key, LAST_WRITES, EXPIRY_SPANS, UNKNOWN_SPANS)
-    return { EXPIRED, record.fence, record.age, math.floor(server_time()), history }
-  end
-
-  local was_awaited = followed_fence > 0 and record.fence >= followed_fence
-  local is_fresh = record.age < record.fresh and record.fence ~= tonumber(refreshed_fence)
-  if was_awaited or is_fresh then
-    return { HIT, record.fence, record.age }
-  end
-end
-local can_serve_stale = is_usable and record.age < record.fresh + record.stale
-
-state = state or read_whole_state()
 local is_new_state = next(state) == nil
 last_writes = last_writes or state[LAST_WRITES]
 
--- Even the fence of an unusable record counts, because the record that replaces it must have a greater fence.
-local fence = record and record.fence or 0
+-- Even the fence of a removed record counts, because the record that replaces it must have a greater fence.
+local fence = math.max(stored_fence, record_fence)
 local failures, uncacheable_left = 0, 0
 
 local function lead_reply()
   local is_uncacheable = uncacheable_left > 0
   local is_retry = state[ABANDONED_AT] and now - state[ABANDONED_AT] < RETRY_WITHIN
-  if failures == 0 and not is_usable and not is_uncacheable and not is_retry and not last_writes then
+  if failures == 0 and record_fence == 0 and not is_uncacheable and not is_retry and not last_writes then
     return math.floor(fence)
   end
-
-  local previous = is_usable and record or { fence = 0, age = 0 }
-  local reply = {
-    LEAD, fence, failures, previous.fence, previous.age, is_uncacheable and 1 or 0, is_retry and 1 or 0,
-    last_writes or nil,
-  }
-  return reply
+  return reply(LEAD, fence, failures, is_uncacheable and 1 or 0, is_retry and 1 or 0, last_writes or nil)
 end
 
 local may_lead = not state[OWNER] or tonumber(state[DEADLINE] or 0) <= now
@@ -179,22 +103,6 @@ if state[FENCE] then
       redis.call('HSET', state_key, end_field, digits(ends_at))
     end
     return ends_at
-  end
-
-  -- Returns whether the replica with this inbox receives messages, or nil if this server cannot tell. The user may lack
-  -- the ACL permission for `PUBSUB`. Or replicas subscribe on another server, in which case even the caller's own inbox
-  -- has no subscriber here.
-  local function is_subscribed(other_inbox)
-    local reply = other_inbox
-      and redis.pcall('PUBSUB', 'NUMSUB', channel_prefix .. other_inbox, channel_prefix .. inbox)
-    if not reply or reply.err then
-      return nil
-    end
-
-    local subscribers, own_subscribers = reply[2], reply[4]
-    if own_subscribers > 0 then
-      return subscribers > 0
-    end
   end
 
   local last_fence = tonumber(state[FENCE])
@@ -224,7 +132,14 @@ if state[FENCE] then
       return lead_reply()
     end
 
-    local leader_is_alive = is_subscribed(state[LEADER_INBOX])
+    -- Whether the leader receives messages, or nil if this server cannot tell. The user may lack the ACL permission for
+    -- `PUBSUB`. Or replicas subscribe on another server, in which case even the caller's own inbox has no subscriber here.
+    local leader_is_alive
+    local counts = state[LEADER_INBOX]
+      and redis.pcall('PUBSUB', 'NUMSUB', channel_prefix .. state[LEADER_INBOX], channel_prefix .. inbox)
+    if counts and not counts.err and counts[4] > 0 then
+      leader_is_alive = counts[2] > 0
+    end
     if leader_is_alive == false and deadline > now + ABSENCE then
       -- The leader has probably died. If it is alive, it renews its lease as soon as it has reconnected, or when a
       -- cluster whose slots have moved delivers this notice.
@@ -235,14 +150,14 @@ if state[FENCE] then
 
     local lease_left = deadline - now
     if lease_left > 0 then
-      if can_serve_stale then
-        return { STALE, record.fence, record.age }
+      if record_fence > 0 and record_fence == usable_fence then
+        return reply(BUSY)
       end
       if uncacheable_left > 0 then
-        return { UNCACHEABLE, uncacheable_left }
+        return reply(UNCACHEABLE, uncacheable_left)
       end
       if failures >= POISONED_AFTER then
-        return { POISONED }
+        return reply(POISONED)
       end
 
       -- The inbox is registered in the same step, so no result can be stored between this reply and the wait.
@@ -259,7 +174,7 @@ if state[FENCE] then
 
       local offers_hedge = state[HEDGE] == state[FENCE] and now - last_fence >= HEDGE_AFTER
       local stream_head = leader_is_alive ~= false and state[STREAM_HEAD] or nil
-      return { FOLLOW, fence, lease_left, offers_hedge and 1 or 0, failures, stream_head }
+      return reply(FOLLOW, fence, lease_left, offers_hedge and 1 or 0, failures, stream_head)
     end
 
     -- The lease has expired. That is no failure if the leader is alive: it is late, or does not know that it leads.
@@ -275,7 +190,7 @@ if state[FENCE] then
   if dead_leaders >= POISONED_AFTER then
     -- The poisoning ends with the retention, although the state may last as long as a record does.
     if deadline + retention > now then
-      return { POISONED }
+      return reply(POISONED)
     end
     failures, dead_leaders = 0, 0
   end
@@ -296,7 +211,7 @@ local deadline = now + tonumber(lease)
 redis.call('HSET', state_key, FENCE, digits(fence), OWNER, owner, LEADER_INBOX, inbox,
   DEADLINE, digits(deadline), LEASE_LENGTH, lease)
 
-local expires_at = math.max(deadline, now + (record and record.left or 0)) + retention
+local expires_at = math.max(deadline, now + math.min(record_left, 2 ^ 41) * 1000) + retention
 if job then
   local ttl = redis.call('PTTL', state_key)
   if ttl >= 0 then
@@ -308,7 +223,7 @@ if job then
 else
   extend_ttl(state_key, now, expires_at, is_new_state)
 end
-if is_usable and state[RESULT] and state[RESULT_FENCE] == state[FENCE] then
+if restored then
   redis.call('HSET', state_key, RESULT_FENCE, digits(fence))
 end
 if primary_key then

@@ -1,8 +1,5 @@
 -- Stores the result of a flight, ends the flight, and notifies all waiting replicas.
 
--- Every miss runs this script, and locals are faster to read than globals.
-local KEYS, ARGV = KEYS, ARGV
-
 local owner = ARGV[1]
 local fence = ARGV[2]
 local sent_at = ARGV[3]      -- when the replica sent this call (us)
@@ -24,35 +21,8 @@ local UPLOAD_MISSING = 2
 local STORED_BEFORE = 3
 local AWAITED = 4 -- a replica waits for the large record that was not uploaded
 
-local state = redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS, EXPIRES_AT)
-local last_fence, leader, completed_by, followers, is_job = state[1], state[2], state[3], state[4], state[5]
-
--- Most results are small, and have no follower on another replica. They are stored as the end of this script does, but
--- before any function is defined.
-local is_plain = last_fence == fence and leader == owner and completed_by ~= owner and not followers and small_record
-  and not is_job
-if is_plain and primary_key then
-  is_plain = fence + 0 > (tonumber(redis.pcall('HGET', primary_key, VARIANT_EPOCH)) or math.huge)
-end
-if is_plain then
-  local call = redis.call
-  local time = call('TIME')
-  local age = (time[1] * 1000000 + time[2] - sent_at) / 1000
-  local ttl = age < 1 and lifetime or string.format('%d', math.max(0, lifetime - math.floor(age)))
-  if ttl == '0' then
-    call('UNLINK', record_key)
-  else
-    call('SET', record_key, small_record, 'PX', ttl)
-  end
-  call('HDEL', state_key, OWNER, LEADER_INBOX, UNSHARED, UNCACHEABLE_UNTIL, FAILURES, DEAD_LEADERS, STREAM_HEAD)
-  call('HSET', state_key, COMPLETED_BY, owner)
-  if primary_key and call('PTTL', primary_key) < lifetime + 0 then
-    call('PEXPIRE', primary_key, lifetime)
-  end
-  return STORED
-end
-
--- The shared functions are inserted here.
+local last_fence, leader, completed_by, followers, is_job =
+  unpack(redis.call('HMGET', state_key, FENCE, OWNER, COMPLETED_BY, FOLLOWERS, EXPIRES_AT))
 
 -- Deletes the upload of a record that is not stored, and returns `reply`.
 local function discard_upload(reply)
@@ -71,7 +41,8 @@ end
 -- each write of a record clears the owner.
 local holds_lease = leader == owner
   or (leader and hedge_owner_of(last_fence, redis.call('HGET', state_key, HEDGE)) == owner)
-if not holds_lease or last_fence ~= fence or (primary_key and tonumber(fence) <= read_variant_epoch(primary_key)) then
+local epoch = primary_key and (tonumber(read_or_reset('HGET', primary_key, VARIANT_EPOCH)) or math.huge) or 0
+if not holds_lease or last_fence ~= fence or tonumber(fence) <= epoch then
   return discard_upload(SUPERSEDED)
 end
 

@@ -8,35 +8,28 @@ local function read_state(state_key, ...)
   return unpack(read_or_reset('HMGET', state_key, ...))
 end
 
--- Returns the header of a stored record, or nil if there is no record that this version can use. `age`, `fresh` and
--- `stale` are in milliseconds, `left` is in microseconds, and `start` has the first bytes. `record.rs` has the format.
-local function read_record_header(key)
-  -- Only the start is read, because Redis hashes every byte that enters Lua. Kvrocks returns nil for a missing key.
-  local header = read_or_reset('GETRANGE', key, '0', '135') or ''
-  local magic = string.sub(header, 1, 4)
-  -- An expired record has its own first bytes, which tell a reader to look up the time of its expiry.
-  local is_expired = magic == 'sfe\1'
-  if #header < 36 or (magic ~= 'sfr\1' and not is_expired) then
-    return nil
+-- Returns all fields of a state by name. That is faster than asking for many fields, because most are missing.
+local function read_whole_state(state_key)
+  local fields, state = read_or_reset('HGETALL', state_key), {}
+  for index = 1, #fields, 2 do
+    state[fields[index]] = fields[index + 1]
+  end
+  return state
+end
+
+-- Returns the fence of a stored record, and whether a write has marked it as expired. The fence is nil without a record,
+-- and 0 for one that this version has not written. Only replicas read further: `record.rs` has the format.
+local function read_record_fence(key)
+  -- Kvrocks returns nil for a missing key.
+  local start = read_or_reset('GETRANGE', key, '0', '11') or ''
+  if #start < 12 then
+    return start ~= '' and 0 or nil
   end
 
-  -- Records without a lifetime, or with one above 2^41 ms, were not written by this crate. A fence above 2^52 would
-  -- soon exceed the exact range of Lua numbers, and later fences could not grow.
-  local fence, total, fresh, stale = struct.unpack('>I8I8I8I8', header, 5)
-  local left = redis.call('PTTL', key)
-  if left < 0 or left > total or math.max(total, fresh, stale) > 2 ^ 41 or fence < 1 or fence > 2 ^ 52 then
-    return nil
-  end
-
-  return {
-    fence = math.floor(fence),
-    age = math.floor(total - left),
-    fresh = fresh,
-    stale = stale,
-    left = left * 1000,
-    is_expired = is_expired,
-    start = header,
-  }
+  -- A fence above 2^52 would soon exceed the exact range of Lua numbers, and later fences could not grow.
+  local magic, fence = struct.unpack('>c4I8', start)
+  local is_marked = magic == 'sfe\1'
+  return (is_marked or magic == 'sfr\1') and fence <= 2 ^ 52 and math.floor(fence) or 0, is_marked
 end
 
 -- Extends the lifetime of a state to `expires_at`, and never shortens it. A new state has no lifetime to compare with.

@@ -18,7 +18,9 @@ local function invalidate(target, now, channel_prefix, scope)
   local record_key, state_key = target.record_key, target.state_key
   local replayed_fence, is_expiry = target.replayed_fence, target.is_expiry
 
-  local record = read_record_header(record_key)
+  local record_fence, is_marked = read_record_fence(record_key)
+  local record = (record_fence or 0) > 0
+    and { fence = record_fence, is_expired = is_marked, left = redis.call('PTTL', record_key) * 1000 }
   local epoch, variant_fence, variant_inboxes, expiry_epoch, removal_epoch, last_fence, leader, leader_inbox, followers =
     unpack(target.state)
   local fence = replayed_fence or math.max(now, tonumber(last_fence or 0) + 1, (record and record.fence or 0) + 1)

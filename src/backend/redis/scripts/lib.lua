@@ -1,4 +1,4 @@
--- Shared functions. They precede a script's own file, or are inserted at the line that it marks for them.
+-- Shared functions, which precede a script's own file.
 --
 -- Times are microseconds on the clock of the server. Lua numbers are exact up to the year 2255.
 --
@@ -20,9 +20,13 @@ local function digits(number)
   return string.format('%d', number)
 end
 
+local script_time
 local function server_time()
-  local time = redis.call('TIME')
-  return time[1] * 1000000 + time[2]
+  if not script_time then
+    local time = redis.call('TIME')
+    script_time = time[1] * 1000000 + time[2]
+  end
+  return script_time
 end
 
 -- Runs a read command. A key of another type was not written by this crate, and would block all operations, so it is

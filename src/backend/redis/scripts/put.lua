@@ -21,12 +21,12 @@ end
 
 local now = server_time()
 local epoch, variant_fence = read_variant_epoch(primary_key)
-local record = read_record_header(record_key)
+local record_fence = read_record_fence(record_key) or 0
 -- If this key is a primary key, its state has the fields of its own variants.
 local last_fence, leader_inbox, followers, uncacheable_until, own_epoch, own_variant_fence, variant_inboxes, leader =
   read_state(state_key,
     FENCE, LEADER_INBOX, FOLLOWERS, UNCACHEABLE_UNTIL, VARIANT_EPOCH, VARIANT_FENCE, VARIANT_INBOXES, OWNER)
-local fence = math.max(now, tonumber(last_fence or 0) + 1, (record and record.fence or 0) + 1, variant_fence + 1)
+local fence = math.max(now, tonumber(last_fence or 0) + 1, record_fence + 1, variant_fence + 1)
 local expires_at = now + tonumber(lifetime) * 1000
 
 if upload_key then
