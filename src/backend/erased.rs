@@ -5,8 +5,8 @@ use std::{fmt, ops::Deref, slice, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 use super::{
-    BackendError, Begin, Completed, Fence, Found, Ledger, Owner, ProcessState, Purge, Reason, Record, Renewed, Watch,
-    Write, WriteKind,
+    BackendError, Begin, Completed, Fence, Found, Ledger, Owner, ProcessState, Purge, Reason, Record, Renewed, Tag,
+    Watch, Write, WriteKind,
     extras::{Extras, Handover, Pending, Reply},
 };
 use crate::{key::Key, monitor::cannot_settle, protocol::lease::Begun};
@@ -64,12 +64,18 @@ impl AnyBackend {
         Arc::clone(&self.0.operations).get_if_known_fresh(key)
     }
 
-    /// Like [`Extras::write_keys`]. If one command cannot have all keys, each has its own, and these are sent concurrently.
-    pub(crate) async fn write_all(&self, keys: &[Key], write: Write) -> Result<(), BackendError> {
-        if let [key] = keys {
-            return self.write(key, write).await;
+    /// Like [`Extras::write_keys`], also without keys. If one command cannot have everything, each key has its own, and so have the tags.
+    pub(crate) async fn write_all(&self, keys: &[Key], tags: &[Tag], write: Write) -> Result<(), BackendError> {
+        let purge = || {
+            let (backend, purge) = (self.clone(), Purge::Tags(tags.to_vec()));
+            async move { backend.purge_as(&purge, write.kind).await }
+        };
+        match (keys, tags) {
+            ([], _) => return purge().await,
+            ([key], []) => return self.write(key, write).await,
+            _ => {}
         }
-        if let Some(result) = self.extras().write_keys(keys, write).await {
+        if let Some(result) = self.extras().write_keys(keys, tags, write).await {
             return result;
         }
 
@@ -78,6 +84,9 @@ impl AnyBackend {
             async move { backend.write(&key, write).await }
         };
         let mut commands: JoinSet<_> = keys.iter().map(send).collect();
+        if !tags.is_empty() {
+            commands.spawn(purge());
+        }
         let mut result = Ok(());
         while let Some(ended) = commands.join_next().await {
             result = result.and(ended.unwrap_or_else(|_| Err(BackendError::panicked())));
@@ -88,7 +97,7 @@ impl AnyBackend {
     /// The same for one key. A backend without windows removes the result instead.
     pub(crate) async fn write(&self, key: &Key, write: Write) -> Result<(), BackendError> {
         if write != Write::REMOVAL
-            && let Some(result) = self.extras().write_keys(slice::from_ref(key), write).await
+            && let Some(result) = self.extras().write_keys(slice::from_ref(key), &[], write).await
         {
             return result;
         }

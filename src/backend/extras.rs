@@ -150,9 +150,19 @@ pub trait Extras: Send + Sync + 'static {
     /// Notes the start of a database write. If this process disappears, or its runtime is blocked for `max_work`, other replicas purge `tag`.
     fn note_write(&self, tag: Tag, max_work: Duration) {}
 
-    /// Applies a write to at least one primary key and its variants with one command, and opens its window. Returns `None` if the backend
-    /// can only invalidate, or needs a command for each key.
-    fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {
+    /// Returns whether one command can write any keys and tags.
+    fn writes_at_once(&self) -> bool {
+        false
+    }
+
+    /// Applies a write to at least one primary key and its variants, and to any tags, with one command, and opens its window. Returns `None`
+    /// if the backend can only invalidate, or needs several commands.
+    fn write_keys<'a>(
+        &'a self,
+        keys: &'a [Key],
+        tags: &'a [Tag],
+        write: Write,
+    ) -> Pending<'a, Option<Result<(), BackendError>>> {
         Box::pin(ready(None))
     }
 

@@ -352,12 +352,20 @@ impl Extras for Memory {
         true
     }
 
+    fn writes_at_once(&self) -> bool {
+        true
+    }
+
     fn write_keys<'a>(
         &'a self,
         keys: &'a [Key],
+        tags: &'a [Tag],
         write: Write,
     ) -> extras::Pending<'a, Option<Result<(), BackendError>>> {
         self.store().write(keys, write);
+        if !tags.is_empty() {
+            drop(self.write_tags(tags, write.kind.noted()));
+        }
         Box::pin(ready(Some(Ok(()))))
     }
 

@@ -1,12 +1,12 @@
 //! The keys or tags of a write, and their invalidation in batches.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     operations::Engine,
-    retries::{is_retried, purge, retry_key, retry_purge},
+    retries::{is_retried, retry_key, retry_purge},
 };
 use crate::{
     backend::{Purge, Tag, Write, WriteKind, WriteNumber, patient_timeout, write_log::SPARE_PENDING},
@@ -18,39 +18,49 @@ use crate::{
 const BATCH: usize = 512;
 
 /// What a write changes.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Changed {
-    /// With the `settle` of their group or layer.
-    Keys(Arc<[Key]>, Duration),
-    Tags(Arc<[Tag]>),
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Changed {
+    pub(crate) keys: Arc<[Key]>,
+    /// That of the keys' group or layer.
+    pub(crate) settle: Duration,
+    pub(crate) tags: Arc<[Tag]>,
 }
 
 impl Changed {
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Keys(keys, _) => keys.len(),
-            Self::Tags(tags) => tags.len(),
-        }
+    pub(crate) fn of_keys(keys: impl Into<Arc<[Key]>>, settle: Duration) -> Self {
+        Self { keys: keys.into(), settle, ..Self::default() }
     }
 
-    /// Returns the keys or tags at these positions.
-    fn at(&self, positions: impl Iterator<Item = usize>) -> Self {
-        match self {
-            Self::Keys(keys, settle) => Self::Keys(positions.map(|at| keys[at].clone()).collect(), *settle),
-            Self::Tags(tags) => Self::Tags(positions.map(|at| tags[at]).collect()),
+    pub(crate) fn of_tags(tags: impl Into<Arc<[Tag]>>) -> Self {
+        Self { tags: tags.into(), ..Self::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.keys.len() + self.tags.len()
+    }
+
+    /// Returns the keys and tags at these positions, where the keys come first.
+    fn at(&self, positions: Range<usize>) -> Self {
+        if positions.len() == self.len() {
+            return self.clone();
         }
+        let count = self.keys.len();
+        let keys = &self.keys[positions.start.min(count)..positions.end.min(count)];
+        let tags = &self.tags[positions.start.saturating_sub(count)..positions.end.saturating_sub(count)];
+        Self { keys: keys.into(), settle: self.settle, tags: tags.into() }
     }
 
     fn chunks(&self, size: usize) -> impl Iterator<Item = Self> {
         (0..self.len()).step_by(size).map(move |start| self.at(start..self.len().min(start + size)))
     }
-
-    pub(super) fn keys(&self) -> &[Key] {
-        if let Self::Keys(keys, _) = self { keys } else { &[] }
-    }
 }
 
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
+    /// Returns whether the keys and the tags of a write are one command. Otherwise neither should wait for the other.
+    pub(crate) fn writes_at_once(&self, changed: &Changed) -> bool {
+        changed.len() <= BATCH && self.backend.extras().writes_at_once()
+    }
+
     /// Like [`write`](Self::write), for any number of keys or tags. Their batches are sent one after the other.
     ///
     /// The future need not be polled. It waits for each batch within its own budget, and for none without `has_budget`. It returns `None` if
@@ -63,7 +73,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     ) -> impl Future<Output = Option<bool>> + Send + use<T> {
         let number = self.ledger.log.next();
         if kind.removes() {
-            changed.keys().iter().for_each(|key| self.end_outage_copies(key));
+            changed.keys.iter().for_each(|key| self.end_outage_copies(key));
         }
         let (replied, mut replies) = mpsc::unbounded_channel();
         self.process_state().spawn_write(self.clone().send_batches(changed.clone(), kind, number, replied));
@@ -72,7 +82,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let changed = changed.clone();
         async move {
             for answered in (0..changed.len()).step_by(BATCH) {
-                let reply = match changed.keys().get(answered) {
+                let reply = match changed.keys.get(answered) {
                     _ if !has_budget => None,
                     Some(key) => engine.within_budget(key, replies.recv()).await,
                     None => patient_timeout(engine.budget(), replies.recv()).await,
@@ -83,7 +93,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
                     Some(Some(false)) => return Some(false),
                     Some(None) => {
                         // The backend has panicked.
-                        changed.at(rest).keys().iter().for_each(|key| engine.invalidate_flights(key));
+                        changed.at(rest).keys.iter().for_each(|key| engine.invalidate_flights(key));
                         return Some(false);
                     }
                     // As pending writes, so many could become a purge of everything. One late reply is no reason for that.
@@ -103,7 +113,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Removes a value that has turned out to be outdated. The removal is no write, so it opens no window.
     pub(crate) async fn invalidate_within_budget(&self, key: &Key) {
-        self.write_all(&Changed::Keys([key.clone()].into(), Duration::ZERO), WriteKind::Removed, true).await;
+        self.write_all(&Changed::of_keys([key.clone()], Duration::ZERO), WriteKind::Removed, true).await;
     }
 
     /// Reports for each batch whether the store has acknowledged it. After a failure, the rest is left to the retries.
@@ -118,13 +128,9 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         for batch in changed.chunks(BATCH) {
             sent += batch.len();
             let _unsent = self.ledger.log.on_their_way(changed.len() - sent);
-            let result = match batch {
-                Changed::Keys(keys, settle) => self.send_write(&keys, Write { kind, settle }).await,
-                Changed::Tags(tags) => purge(&self.backend, Purge::Tags(tags.to_vec()), kind).await,
-            };
-
+            let result = self.send_write(&batch.keys, &batch.tags, Write { kind, settle: batch.settle }).await;
             if let Err(error) = &result {
-                if matches!(changed, Changed::Tags(_)) && !is_retried(&self.backend, error) {
+                if !batch.tags.is_empty() && !is_retried(&self.backend, error) {
                     cannot_purge_tags();
                 } else if sent < changed.len() {
                     self.retry_later(&changed.at(sent..changed.len()), Some(kind), number);
@@ -139,19 +145,15 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Makes a write pending. Without a `kind`, it is a removal that opens no window, because the write itself is still on its way.
     fn retry_later(&self, changed: &Changed, kind: Option<WriteKind>, number: WriteNumber) {
-        match changed {
-            Changed::Keys(keys, settle) => {
-                let write = kind.map_or(Write::REMOVAL, |kind| Write { kind, settle: *settle });
-                for key in keys.iter() {
-                    retry_key(&self.backend, key, write, number);
-                    if !write.kind.is_unknown() {
-                        self.invalidate_flights(key);
-                    }
-                }
+        let write = kind.map_or(Write::REMOVAL, |kind| Write { kind, settle: changed.settle });
+        for key in changed.keys.iter() {
+            retry_key(&self.backend, key, write, number);
+            if !write.kind.is_unknown() {
+                self.invalidate_flights(key);
             }
-            Changed::Tags(tags) => {
-                retry_purge(&self.backend, &Purge::Tags(tags.to_vec()), kind.unwrap_or(WriteKind::Removed), number);
-            }
+        }
+        if !changed.tags.is_empty() {
+            retry_purge(&self.backend, &Purge::Tags(changed.tags.to_vec()), write.kind, number);
         }
     }
 
@@ -162,11 +164,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (backend, changed) = (self.backend.clone(), changed.clone());
         self.unfinished.spawn(async move {
             for batch in changed.chunks(BATCH).take_while(|_| !needed.is_closed()) {
-                match batch {
-                    Changed::Keys(keys, settle) => backend.write_all(&keys, Write { kind, settle }).await,
-                    Changed::Tags(tags) => backend.purge_as(&Purge::Tags(tags.to_vec()), kind).await,
-                }
-                .ok()?;
+                backend.write_all(&batch.keys, &batch.tags, Write { kind, settle: batch.settle }).await.ok()?;
             }
             Some(())
         });

@@ -82,13 +82,13 @@ impl<T: Clone + Send + Sync + 'static> RunningCommit<'_, T> {
             // In an outage, this replica serves its own copies until the store has the stamp.
             let end_copies = |engine: &Engine<T>, changed: &Changed| {
                 if engine.ledger.log.undelivered() > 0 {
-                    changed.keys().iter().for_each(|key| engine.end_outage_copies(key));
+                    changed.keys.iter().for_each(|key| engine.end_outage_copies(key));
                 }
             };
-            commit.changed.keys().iter().for_each(|key| self.engine.end_outage_copies(key));
+            commit.changed.keys.iter().for_each(|key| self.engine.end_outage_copies(key));
             self.engine.repeat(&commit.changed, end_copies);
         }
-        self.engine.doubt(vec![commit.changed], false, commit.kind)
+        self.engine.doubt(commit.changed, false, commit.kind)
     }
 }
 
@@ -123,7 +123,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         };
         if let Some(Commit { changed, max_work, .. }) = &open.commit {
             // Any layer or group can have results with a tag.
-            self.note_write(changed.keys().first().map(|key| key.implied_tags().family), *max_work);
+            self.note_write(changed.keys.first().map(|key| key.implied_tags().family), *max_work);
         }
         // Otherwise each level of nesting would double the size of the future.
         let mut future = Box::pin(future);

@@ -33,7 +33,7 @@ use super::{
     outage::Copies,
     patience::within_budget,
     permit_slot::NestedCall,
-    retries::{flush_key, flush_purges, is_retried, purge, retry_purge, write_keys},
+    retries::{flush_key, flush_purges, is_retried, purge, retry_purge, send_logged},
     shutdown::work_is_gone,
     state::{EngineState, OwnLimit},
     store_client::{StoreClient, decode},
@@ -525,7 +525,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         }
         self.ledger.limit_by_doubt(key, &mut record);
         let result =
-            write_keys(&self.backend, slice::from_ref(key), Write::REMOVAL, self.backend.put(key, record)).await;
+            send_logged(&self.backend, slice::from_ref(key), &[], Write::REMOVAL, self.backend.put(key, record)).await;
         self.invalidate_flights(key);
         result
     }
@@ -618,7 +618,7 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         let (sender, received) = oneshot::channel();
         let engine = self.clone();
         let keys = [key.clone()];
-        self.process_state().spawn_write(async move { drop(sender.send(engine.send_write(&keys, write).await)) });
+        self.process_state().spawn_write(async move { drop(sender.send(engine.send_write(&keys, &[], write).await)) });
 
         let engine = self.clone();
         let key = key.clone();
@@ -631,8 +631,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     }
 
     /// Does the work of [`write`](Self::write). It must run in a task, so that no caller can cancel it.
-    pub(super) async fn send_write(&self, keys: &[Key], write: Write) -> Result<(), BackendError> {
-        let result = write_keys(&self.backend, keys, write, self.backend.write_all(keys, write)).await;
+    pub(super) async fn send_write(&self, keys: &[Key], tags: &[Tag], write: Write) -> Result<(), BackendError> {
+        let result = send_logged(&self.backend, keys, tags, write, self.backend.write_all(keys, tags, write)).await;
         // Any client can cause a write of unknown outcome. The store decides whether it ends a flight.
         if !write.kind.is_unknown() {
             keys.iter().for_each(|key| self.invalidate_flights(key));

@@ -5,7 +5,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 
 use crate::{
     backend::{
-        AnyBackend, BackendError, Backoff, ErrorKind, Purge, Subject, Use, Write, WriteKind, WriteNumber,
+        AnyBackend, BackendError, Backoff, ErrorKind, Purge, Subject, Tag, Use, Write, WriteKind, WriteNumber,
         write_log::Pending,
     },
     key::Key,
@@ -36,27 +36,43 @@ pub(crate) async fn purge(backend: &AnyBackend, purge: Purge, kind: WriteKind) -
     state.spawn_write(async move {
         let _on_their_way = on_their_way;
         let result = backend.purge_as(&purge, kind).await;
-        if result.as_ref().is_err_and(|error| is_retried(&backend, error)) {
-            retry_purge(&backend, &purge, kind, number);
-        } else if kind.removes() {
-            backend.ledger().purge_delivered(&purge, number);
-        }
+        note_purge(&backend, &purge, kind, number, &result);
         let _ = sender.send(result);
     });
     received.await.unwrap_or_else(|_| Err(BackendError::panicked()))
 }
 
-/// Sends a command that applies `write` to `keys`, or replaces their values.
-pub(super) async fn write_keys(
+/// Makes a purge pending after its failure, or else delivered.
+fn note_purge(
+    backend: &AnyBackend,
+    purge: &Purge,
+    kind: WriteKind,
+    number: WriteNumber,
+    result: &Result<(), BackendError>,
+) {
+    if result.as_ref().is_err_and(|error| is_retried(backend, error)) {
+        retry_purge(backend, purge, kind, number);
+    } else if kind.removes() {
+        backend.ledger().purge_delivered(purge, number);
+    }
+}
+
+/// Sends a command that applies `write` to `keys` and `tags`, or replaces the values of the keys.
+pub(super) async fn send_logged(
     backend: &AnyBackend,
     keys: &[Key],
+    tags: &[Tag],
     write: Write,
     command: impl Future<Output = Result<(), BackendError>>,
 ) -> Result<(), BackendError> {
     let log = &backend.ledger().log;
     let number = log.next();
-    let _on_their_way = log.on_their_way(keys.len());
+    let _on_their_way = log.on_their_way(keys.len() + tags.len());
     let result = command.await;
+    if !tags.is_empty() {
+        count_purge("tag");
+        note_purge(backend, &Purge::Tags(tags.to_vec()), write.kind, number, &result);
+    }
     for key in keys {
         if result.is_err() {
             retry_key(backend, key, write, number);

@@ -12,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{changes::Changed, operations::Engine, state::EngineState};
 use crate::{
     backend::{Implying, Tag, WriteKind, patient_timeout},
+    key::Key,
     protocol::writes::MARK_LIFETIME,
 };
 
@@ -28,20 +29,24 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// The future need not be polled. It waits within one budget, and returns whether the store has acknowledged everything.
     pub(crate) fn doubt(
         &self,
-        mut changes: Vec<Changed>,
+        mut changed: Changed,
         tags_cover_keys: bool,
         kind: WriteKind,
     ) -> impl Future<Output = bool> + use<T> {
         let kind = self.kind_in_doubt(kind);
         if self.has_windows() {
-            let (tags, keys) = changes.into_iter().partition(|changed| matches!(changed, Changed::Tags(_)));
-            changes = keys;
-            let stamped: &[_] = if tags_cover_keys { &[] } else { &changes };
-            changes.push(Changed::Tags([&tags, stamped].into_iter().flatten().flat_map(stamps).collect()));
+            changed.tags = stamps(if tags_cover_keys { &[] } else { &changed.keys }, &changed.tags).into();
             self.backend.extras().keep_purges(MARK_LIFETIME);
+        }
+        let mut changes = if self.writes_at_once(&changed) {
+            vec![changed]
         } else {
+            vec![Changed::of_keys(changed.keys, changed.settle), Changed::of_tags(changed.tags)]
+        };
+        changes.retain(|changed| changed.len() > 0);
+        if !self.has_windows() {
             let remove = |engine: &Self, changed: &_| drop(engine.write_all(changed, WriteKind::Removed, false));
-            changes.iter().filter(|changed| changed.len() > 0).for_each(|changed| self.repeat(changed, remove));
+            changes.iter().for_each(|changed| self.repeat(changed, remove));
         }
 
         let replies: Vec<_> = changes.iter().map(|changed| self.write_all(changed, kind, true)).collect();
@@ -75,11 +80,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 }
 
 /// Returns the tags that expire these results and stamp them.
-fn stamps(changed: &Changed) -> Vec<Tag> {
-    let with_stamp = |tag: Tag| [tag.stamp(), tag];
-    match changed {
-        Changed::Tags(tags) => tags.iter().copied().flat_map(with_stamp).collect(),
-        Changed::Keys(keys, _) if keys.len() > MAX_STAMPED_KEYS => with_stamp(keys[0].implied_tags().family).into(),
-        Changed::Keys(keys, _) => keys.iter().map(|key| key.implied_tags().key).collect(),
-    }
+fn stamps(keys: &[Key], tags: &[Tag]) -> Vec<Tag> {
+    let family = (keys.len() > MAX_STAMPED_KEYS).then(|| keys[0].implied_tags().family);
+    let of_keys = keys.iter().filter(|_| family.is_none()).map(|key| key.implied_tags().key);
+    tags.iter().copied().chain(family).flat_map(|tag| [tag.stamp(), tag]).chain(of_keys).collect()
 }

@@ -6,7 +6,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     data::known_records::KnownRecord,
-    error::Failure,
     head_reads::Arrived,
     leases::MANY_FLIGHTS,
     local::Local,
@@ -59,17 +58,22 @@ impl Client {
         judge_record(&mut known.info(), &[if is_purged { Validity::Removed } else { Validity::Current }], begin)
     }
 
-    /// Writes the keys with one script. They must be on one server.
-    pub(super) async fn write(&self, keys: &[Key], write: Write) -> Result<(), Failure> {
-        // An expiry that fails must not end the copies for outages.
-        let removed = if write.kind.removes() { keys } else { &[] };
-        let _changes: Vec<_> = removed.iter().filter_map(|key| self.local.invalidate_near_copies(key)).collect();
-        let sent = self.local.ledger.log.last();
-        let fences = on_server!(self.route(&keys[0]), |server| server.write(keys, write))?;
+    /// Returns whether one script can have any keys together with the purge list.
+    pub(super) fn is_one_server(&self) -> bool {
+        matches!(&*self.servers, Servers::Single(server) if server.leases.can_batch())
+    }
 
-        for (key, fence) in keys.iter().zip(fences).filter(|(_, fence)| *fence > Fence::NONE) {
-            self.local.ledger.log.acknowledged(sent, [AcknowledgedWrite::Key(key.clone(), fence, write.kind)]);
-            drop(self.local.invalidate_near_copies(key));
+    /// See [`PurgeStore::write`].
+    pub(super) async fn write(&self, keys: &[Key], tags: &[Tag], write: Write) -> Result<(), BackendError> {
+        if let Err(failure) = self.purges.write(keys, tags, write).await {
+            if let Servers::Single(server) = &*self.servers {
+                server.leases.stops_batches(&failure);
+            }
+            return Err(failure.into());
+        }
+        if !tags.is_empty() {
+            // Messages of earlier purges may be on their way.
+            self.purges.copy_purges().await?;
         }
         Ok(())
     }
@@ -80,7 +84,7 @@ impl Client {
     }
 
     pub(super) async fn purge(&self, tags: &[Tag], kind: WriteKind) -> Result<(), BackendError> {
-        Ok(self.purges.purge(tags, kind).await?)
+        self.write(&[], tags, Write { kind, ..Write::REMOVAL }).await
     }
 
     pub(super) async fn renew(

@@ -14,7 +14,7 @@ use super::{
     hit,
     leases::{LINGER, UPKEEP},
     local::Local,
-    topology::{Servers, on_server},
+    topology::on_server,
 };
 use crate::{
     backend::{
@@ -363,22 +363,22 @@ impl Extras for Redis {
         self.0.local.roster.note_write(tag, max_work);
     }
 
-    fn write_keys<'a>(&'a self, keys: &'a [Key], write: Write) -> Pending<'a, Option<Result<(), BackendError>>> {
+    fn writes_at_once(&self) -> bool {
+        self.0.is_one_server()
+    }
+
+    fn write_keys<'a>(
+        &'a self,
+        keys: &'a [Key],
+        tags: &'a [Tag],
+        write: Write,
+    ) -> Pending<'a, Option<Result<(), BackendError>>> {
         Box::pin(async move {
-            let fit_one_script =
-                || keys.len() == 1 || matches!(&*self.0.servers, Servers::Single(server) if server.leases.can_batch());
+            let fit_one_script = || keys.len() == 1 && tags.is_empty() || self.0.is_one_server();
             if !fit_one_script() {
                 return None;
             }
-
-            let send = async {
-                let result = self.0.write(keys, write).await;
-                if let (Err(failure), Servers::Single(server)) = (&result, &*self.0.servers) {
-                    server.leases.stops_batches(failure);
-                }
-                Ok(result?)
-            };
-            let result = time_round_trip("invalidate", send, label).await;
+            let result = time_round_trip("invalidate", self.0.write(keys, tags, write), label).await;
             (result.is_ok() || fit_one_script()).then_some(result)
         })
     }

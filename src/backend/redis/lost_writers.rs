@@ -15,7 +15,7 @@ use super::{
     watchdog,
 };
 use crate::{
-    backend::{Backoff, Tag, WriteKind},
+    backend::{Backoff, Tag, Write, WriteKind},
     monitor::{count_purge, lost_writers},
     protocol::writers::SILENCE,
 };
@@ -49,7 +49,7 @@ async fn purge_when_due(store: &Arc<PurgeStore>, roster: &Roster) {
 
         let mut backoff = Backoff::STORE;
         for (tags, kind) in [(removed, WriteKind::Removed), (expired, WriteKind::Expired)] {
-            while !tags.is_empty() && store.purge(&tags, kind).await.is_err() {
+            while store.write(&[], &tags, Write { kind, ..Write::REMOVAL }).await.is_err() {
                 sleep(backoff.jittered()).await;
             }
         }

@@ -134,6 +134,7 @@ mod transport;
 mod used_indexes;
 #[expect(clippy::disallowed_methods, reason = "finds the leases that are overdue")]
 mod watchdog;
+mod write;
 
 #[cfg(not(feature = "admin"))]
 use self::no_reports as reports;

@@ -7,11 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     connection::reply::body,
-    data::{
-        message::{entries_of, purge_of},
-        names::Names,
-        purge_copy::{PAGE, Via},
-    },
+    data::{message::entries_of, names::Names, purge_copy::PAGE},
     error::Failure,
     head_reads::{Arrived, HeadReads},
     local::Local,
@@ -20,8 +16,7 @@ use super::{
 };
 use crate::{
     backend::{
-        Found, Provenance, PurgeNumber, Subject, Tag, Use, Validity, WriteKind, patient_timeout,
-        write_log::{AcknowledgedWrite, WINDOW},
+        Found, Provenance, PurgeNumber, Subject, Tag, Use, Validity, WriteKind, patient_timeout, write_log::WINDOW,
     },
     key::Key,
     protocol::{
@@ -42,7 +37,7 @@ pub(super) fn restart_check(names: &Names) -> Cmd {
 }
 
 /// Returns the arguments of each script that purges: the channel of all replicas, the greatest number of tags, and the database.
-fn purge_settings(names: &Names) -> [String; 3] {
+pub(super) fn purge_settings(names: &Names) -> [String; 3] {
     [names.all_inboxes(), PurgeList::CAPACITY.to_string(), names.database().to_string()]
 }
 
@@ -226,25 +221,6 @@ impl PurgeStore {
         Ok((page, last))
     }
 
-    pub(super) async fn purge(self: &Arc<Self>, tags: &[Tag], kind: WriteKind) -> Result<(), Failure> {
-        for tags in tags.chunks(PAGE) {
-            let entries: Vec<_> = tags.iter().flat_map(|tag| arguments(*tag, kind)).collect();
-            let sent = self.local.ledger.log.last();
-            if let Some(update) = self.send_purge(&entries).await? {
-                // Without their markers: a lost expiry is replayed as a removal, because an earlier removal may be lost with it.
-                let step = if kind == WriteKind::Removed { 1 } else { 2 };
-                let receipts = update
-                    .tags
-                    .into_iter()
-                    .step_by(step)
-                    .map(|(tag, number)| AcknowledgedWrite::Tag(tag, number, kind));
-                self.local.ledger.log.acknowledged(sent, receipts);
-            }
-        }
-        // Messages of earlier purges may be on their way.
-        self.copy_purges().await
-    }
-
     pub(super) async fn write_marks(self: &Arc<Self>, entries: &[Tag], obsolete: &[Tag]) -> Result<(), Failure> {
         let obsolete = obsolete.iter().map(|entry| [&entry.0.to_be_bytes()[..], b"-"].concat());
         let requests: Vec<_> = obsolete.chain(entries.iter().map(|entry| entry.0.to_be_bytes().into())).collect();
@@ -263,28 +239,6 @@ impl PurgeStore {
             self.send_purge(&page.iter().map(entry).collect::<Vec<_>>()).await?;
         }
         Ok(())
-    }
-
-    /// Runs `purge.lua` with these tags. Returns the purges that it has made.
-    async fn send_purge(&self, entries: &[impl AsRef<[u8]>]) -> Result<Option<PurgeUpdate>, Failure> {
-        let known = self.local.purges.last().0.to_string();
-        let settings = purge_settings(&self.local.names);
-        let mut args = vec![known.as_bytes()];
-        args.extend(settings.iter().map(String::as_bytes));
-        args.extend(entries.iter().map(AsRef::as_ref));
-        let keys = self.local.names.purges().each_ref().map(String::as_str);
-        let call = script::PURGE.call(&keys, &args);
-        let reply = on_server!(self.route_to_purges(), |server| server.change(&server.commands, None, &call))?;
-
-        // The message may arrive later.
-        let update = match &reply {
-            Value::Int(0) => return Ok(None),
-            Value::BulkString(message) => purge_of(message, self.local.names.database()),
-            _ => None,
-        };
-        let update = update.ok_or_else(|| Failure::unexpected_reply(&reply))?;
-        self.local.purges.receive(&update, Via::ListServer, &self.local.watches);
-        Ok(Some(update))
     }
 
     /// Copies the missed purges after a reconnect, and all recent ones if the [server may have changed](super::data::purge_source).
@@ -310,19 +264,6 @@ impl PurgeStore {
         let since = PurgeNumber(purges.last().0.saturating_sub(window)).max(skipped);
         self.copy_purges_since(since).await.inspect_err(|_| source.forget())
     }
-}
-
-/// Returns the arguments of `purge.lua` for a write to a tag.
-fn arguments(tag: Tag, kind: WriteKind) -> Vec<Vec<u8>> {
-    let bytes = |tag: Tag| tag.0.to_be_bytes();
-    let other = match kind {
-        WriteKind::Removed | WriteKind::Accepted => {
-            return tag.entries(kind).map(|entry| bytes(entry).into()).collect();
-        }
-        WriteKind::Expired | WriteKind::UnknownSoftly => WriteKind::Unknown,
-        WriteKind::Unknown => WriteKind::Expired,
-    };
-    vec![[tag, tag.marker(kind), tag.marker(other), tag.marker(WriteKind::Removed)].map(bytes).concat()]
 }
 
 /// Runs a copy in a task, so that no caller waits for its turn behind another one that is not polled.

@@ -35,23 +35,25 @@ macro_rules! script {
     };
 }
 
-/// What only a job needs, in a function that other begins do not call.
-const JOB_FUNCTIONS: &str = concat!(
-    "local function job_functions()\n",
-    include_str!("scripts/info.lua"),
-    include_str!("scripts/policy.lua"),
-    include_str!("scripts/lasting.lua"),
-    "return { policy_that_evicts_all = policy_that_evicts_all, remove_ttl = remove_ttl, schedule = schedule }\nend\n"
-);
+/// Returns a function with these files as its body. Lua creates the functions in them only if it is called.
+macro_rules! function {
+    ($signature:literal, $($file:literal),+ $(; $end:literal)?) => {
+        concat!("local function ", $signature, "\n", $(include_str!($file),)+ $($end,)? "\nend\n")
+    };
+}
 
 pub(super) static BEGIN: LazyLock<Script> = LazyLock::new(|| {
-    let shared = concat!(
+    Script::new(&[
         include_str!("scripts/lib.lua"),
         include_str!("scripts/flight.lua"),
         include_str!("scripts/variants.lua"),
-        include_str!("scripts/superseded.lua")
-    );
-    Script::new(&[shared, JOB_FUNCTIONS, include_str!("scripts/begin.lua")])
+        include_str!("scripts/superseded.lua"),
+        function!(
+            "job_functions()", "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua";
+            "return { policy_that_evicts_all = policy_that_evicts_all, remove_ttl = remove_ttl, schedule = schedule }"
+        ),
+        include_str!("scripts/begin.lua"),
+    ])
 });
 script!(COMPLETE, "scripts/flight.lua", "scripts/complete.lua");
 script!(ABORT, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
@@ -66,16 +68,29 @@ script!(
     "scripts/invalidation.lua",
     "scripts/invalidate.lua"
 );
-script!(
-    WRITE,
-    "scripts/flight.lua",
-    "scripts/variants.lua",
-    "scripts/superseded.lua",
-    "scripts/copies.lua",
-    "scripts/invalidation.lua",
-    "scripts/spans.lua",
-    "scripts/write.lua"
-);
+pub(super) static WRITE: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(&[
+        include_str!("scripts/lib.lua"),
+        include_str!("scripts/spans.lua"),
+        function!(
+            "write_keys(channel_prefix, scope, kind, window, count, FIRST_DIGEST, replies)",
+            "scripts/flight.lua",
+            "scripts/variants.lua",
+            "scripts/superseded.lua",
+            "scripts/copies.lua",
+            "scripts/invalidation.lua",
+            "scripts/write_keys.lua"
+        ),
+        function!(
+            "purge(first_argument)",
+            "scripts/info.lua",
+            "scripts/purges.lua",
+            "scripts/entries.lua",
+            "scripts/purge.lua"
+        ),
+        include_str!("scripts/write.lua"),
+    ])
+});
 script!(
     PUT,
     "scripts/flight.lua",
@@ -106,14 +121,6 @@ script!(
     "scripts/purges.lua",
     "scripts/wide.lua",
     "scripts/restart.lua"
-);
-script!(
-    PURGE,
-    "scripts/info.lua",
-    "scripts/purges.lua",
-    "scripts/entries.lua",
-    "scripts/spans.lua",
-    "scripts/purge.lua"
 );
 script!(PURGES_SINCE, "scripts/info.lua", "scripts/purges.lua", "scripts/purges_since.lua");
 script!(TRIM, "scripts/info.lua", "scripts/purges.lua", "scripts/trim.lua");

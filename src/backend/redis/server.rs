@@ -41,7 +41,7 @@ use super::{
 use crate::{
     backend::{
         Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded, Uncacheable,
-        Validity, Write, WriteKind,
+        Validity, WriteKind,
     },
     key::Key,
     protocol::lease::HANDED_OVER,
@@ -431,28 +431,6 @@ impl Server {
         number(&self.change(connection, None, &script::INVALIDATE.call(&keys, &args)).await?, 0).map(Fence)
     }
 
-    /// Returns the fence of each invalidation, or none if the write has only restarted the window of that key.
-    pub(super) async fn write(&self, keys: &[Key], write: Write) -> Result<Vec<Fence>, Failure> {
-        let mut names = Vec::with_capacity(2 * keys.len());
-        for key in keys {
-            self.local.known.remove(key.digest());
-            let (name, state) = self.local.names.record_and_state(key);
-            names.extend([name, state]);
-        }
-        let names: Vec<_> = names.iter().map(String::as_str).collect();
-
-        let scope = self.scope_of_copies();
-        let kind = [b'0' + write.kind as u8];
-        let window = micros(write.window());
-        let digests: Vec<_> = keys.iter().map(Key::digest).collect();
-        let mut args = vec![self.local.names.channel().as_bytes(), scope.as_bytes(), &kind, window.as_bytes()];
-        args.extend(digests.iter().map(|digest| &digest.0[..]));
-
-        let connection = if keys.len() > 1 { &self.commands.for_batch() } else { &*self.commands };
-        let reply = self.change(connection, None, &script::WRITE.call(&names, &args)).await?;
-        (0..keys.len()).map(|index| number(&reply, index).map(Fence)).collect()
-    }
-
     /// Returns the fence of the record.
     pub(super) async fn put(&self, key: &Key, record: &Record) -> Result<Fence, Failure> {
         self.local.known.remove(key.digest());
@@ -532,7 +510,7 @@ impl Server {
     }
 
     /// Returns the argument from which `copies.lua` learns the near caches that a change concerns.
-    fn scope_of_copies(&self) -> String {
+    pub(super) fn scope_of_copies(&self) -> String {
         self.local.names.database().to_string() + &self.endpoint.node.as_ref().map(node_suffix).unwrap_or_default()
     }
 

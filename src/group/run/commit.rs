@@ -115,7 +115,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             all.extend(self.keys_in_other_versions(&key));
             count += 1;
         }
-        self.commit(Changed::Keys(all.into(), self.config.options.settle), count, future)
+        self.commit(Changed::of_keys(all, self.config.options.settle), count, future)
     }
 
     /// Like [`write`](Self::write), for a database write that changes values whose keys it does not know, such as lists.
@@ -152,7 +152,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     where
         Fut: Future<Output = Result<R, E>>,
     {
-        let changed = Changed::Tags(self.engine.process_state().tag_case.purge(tags).tags().into());
+        let changed = Changed::of_tags(self.engine.process_state().tag_case.purge(tags).tags());
         self.commit(changed, 0, future)
     }
 

@@ -258,7 +258,7 @@ impl Handle {
         Fut: Future<Output = Result<R, E>>,
     {
         let Context { engine, config, .. } = &*self.0;
-        let changed = Changed::Tags(engine.process_state().tag_case.purge(tags).tags().into());
+        let changed = Changed::of_tags(engine.process_state().tag_case.purge(tags).tags());
         engine.commit(Commit { changed, count: 0, kind: self.1, max_work: config.limits.options.max_work }, future)
     }
 

@@ -96,20 +96,24 @@ impl Affected {
 
     async fn remove(&self) -> bool {
         let engine = &self.context.engine;
-        // Each waits in a task, so that their budgets run concurrently.
-        let start = |key| engine.tasks().spawn(engine.write_all(&key, self.kind, true));
-        let tasks: Vec<_> = self.changed_keys().map(start).collect();
+        let mut changed = self.changed();
+        let has_changes = self.has_unreadable_tags || changed.len() > 0;
+        let purge = if self.has_unreadable_tags {
+            Some(Purge::All)
+        } else {
+            (!self.tags.is_empty() && !engine.writes_at_once(&changed)).then(|| Purge::Tags(self.tags.clone()))
+        };
+        if purge.is_some() {
+            changed.tags = Arc::default();
+        }
 
-        let has_changes = self.has_unreadable_tags || !self.tags.is_empty() || !tasks.is_empty();
-        if self.has_unreadable_tags {
-            self.purge(Purge::All).await;
-        } else if !self.tags.is_empty() {
-            self.purge(Purge::Tags(self.tags.clone())).await;
-        }
-        for task in tasks {
-            // If the backend panics for one key, the others are still invalidated.
-            let _ = task.await;
-        }
+        let write = (changed.len() > 0).then(|| engine.write_all(&changed, self.kind, true));
+        let purged = async {
+            if let Some(purge) = purge {
+                self.purge(purge).await;
+            }
+        };
+        tokio::join!(biased; async { write?.await }, purged);
         has_changes
     }
 
@@ -120,15 +124,16 @@ impl Affected {
         }
     }
 
-    fn changed_keys(&self) -> impl Iterator<Item = Changed> {
-        self.keys.iter().map(|(key, settle)| Changed::Keys([key.clone()].into(), *settle))
+    fn changed(&self) -> Changed {
+        // The store only keeps the time of the write for that long. Each reader applies its own window.
+        let settle = self.keys.iter().map(|(_, settle)| *settle).max().unwrap_or_default();
+        Changed { keys: self.keys.iter().map(|(key, _)| key.clone()).collect(), settle, tags: self.tags[..].into() }
     }
 
     fn doubt(&self) -> impl Future<Output = bool> + use<> {
         invalidation("unknown_outcome");
-        let changes = self.changed_keys().chain([Changed::Tags(self.tags[..].into())]).collect();
         // Clients can invent URIs, and their stamps would fill the list of purges.
         let tags_cover_keys = self.tag_of_everything().is_some();
-        self.context.engine.doubt(changes, tags_cover_keys, self.kind)
+        self.context.engine.doubt(self.changed(), tags_cover_keys, self.kind)
     }
 }

@@ -17,3 +17,10 @@ local function drop_near_copies(record_key, channel_prefix, scope)
     end
   end
 end
+
+-- Returns false if a single server knows that no replica has a near cache. It cannot know without the ACL permission for
+-- `PUBSUB`, or if replicas subscribe on another server, which leaves even the channel of all replicas without a subscriber.
+local function may_have_near_caches(channel_prefix)
+  local counts = redis.pcall('PUBSUB', 'NUMSUB', channel_prefix .. 'near', channel_prefix .. 'all')
+  return counts.err or counts[2] > 0 or counts[4] == 0
+end

@@ -1,9 +1,9 @@
--- Purges results by tag, or all of them. purges.lua binds the keys.
+-- The body of `purge` in write.lua. It purges results by tag, or all of them. purges.lua binds the keys.
 
-local known_purge = tonumber(ARGV[1]) -- the last purge that the caller knows
-local channel = ARGV[2]               -- of all replicas
-local capacity = tonumber(ARGV[3])    -- the greatest number of tags
-local database = tonumber(ARGV[4])
+local known_purge = tonumber(ARGV[first_argument])  -- the last purge that the caller knows
+local channel = ARGV[first_argument + 1]            -- of all replicas
+local capacity = tonumber(ARGV[first_argument + 2]) -- the greatest number of tags
+local database = tonumber(ARGV[first_argument + 3])
 
 -- Each further argument is a request for one tag. It has parts of 8 bytes, and its length tells its kind. A replay is
 -- skipped if the list still has its purge.
@@ -16,9 +16,7 @@ local REPLAYED_REMOVAL = 40 -- the tag, the number of its purge, its markers for
 -- The reply is the message that all replicas receive, or this code.
 local ALL_SKIPPED = 0
 
-local list = read_purge_list(known_purge)
--- A full server accepts this first write, which changes nothing, and then all others.
-redis.call('ZREMRANGEBYSCORE', entries_key, '-inf', '(' .. HOLDS_SCORE)
+local list = read_purge_head(known_purge)
 
 local function part_of(request, index)
   return string.sub(request, 8 * index - 7, 8 * index)
@@ -67,12 +65,13 @@ local function is_lost(tag, request)
     end
   end
 
+  read_summary(list)
   local replayed_purge = struct.unpack('>I8', part_of(request, 2))
   return math.max(number, tag == EVERYTHING and list.everything or list.watermark) < replayed_purge
 end
 
 local tags, is_repeated = {}, {}
-for index = 5, #ARGV do
+for index = first_argument + 4, #ARGV do
   local request = ARGV[index]
   local tag = part_of(request, 1)
   if #request == EXPIRY then

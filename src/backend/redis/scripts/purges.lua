@@ -31,22 +31,16 @@ local function number_at_rank(rank)
   return tonumber(redis.call('ZRANGE', entries_key, rank, rank, 'WITHSCORES')[2])
 end
 
--- Returns the list. If one of its keys was lost, a new list starts, and everything older is purged. `known_purge` is
--- the last purge that the caller knows.
-local function read_purge_list(known_purge)
+-- Returns the list, perhaps without its summary. If one of its keys was lost, a new list starts, and everything older is
+-- purged. `known_purge` is the last purge that the caller knows.
+local function read_purge_head(known_purge)
   local head = read_or_reset('GET', head_key)
   if head and #head == 16 then
     local floor, last = struct.unpack('>I8I8', head)
     local newest_score = read_or_reset('ZRANGE', entries_key, -1, -1, 'WITHSCORES')[2]
     local has_no_tags = floor == last
     if has_no_tags or tonumber(newest_score) == last then
-      local list = { head_watermark = floor, last = last, everything = floor, watermark = floor, run_id = '' }
-      local summary = redis.call('ZRANGEBYSCORE', entries_key, SUMMARY_SCORE, SUMMARY_SCORE)[1]
-      if summary and #summary >= 16 then
-        list.everything, list.watermark = struct.unpack('>I8I8', summary)
-        list.run_id = string.sub(summary, 17)
-      end
-      return list
+      return { head_watermark = floor, last = last }
     end
     known_purge = math.max(known_purge, last)
   end
@@ -57,6 +51,23 @@ local function read_purge_list(known_purge)
   redis.call('ZADD', entries_key, HOLDS_SCORE, struct.pack('>I8', 0))
   write_purge_list(list)
   return list
+end
+
+-- Adds the summary to a list that lacks it. Most purges neither need nor change it.
+local function read_summary(list)
+  if not list.watermark then
+    list.everything, list.watermark, list.run_id = list.head_watermark, list.head_watermark, ''
+    local summary = redis.call('ZRANGEBYSCORE', entries_key, SUMMARY_SCORE, SUMMARY_SCORE)[1]
+    if summary and #summary >= 16 then
+      list.everything, list.watermark = struct.unpack('>I8I8', summary)
+      list.run_id = string.sub(summary, 17)
+    end
+  end
+  return list
+end
+
+local function read_purge_list(known_purge)
+  return read_summary(read_purge_head(known_purge))
 end
 
 -- Raises the watermark to `number`, unless it is higher. The next write of the list removes the entries up to it.
@@ -76,6 +87,7 @@ local function purge_tags(list, tags, known_purge, channel, capacity, database)
   for index, tag in ipairs(tags) do
     list.last = list.last + 1
     if tag == EVERYTHING then
+      read_summary(list)
       -- The head's watermark stays below the last purge, because two equal numbers mean that there are no tags.
       list.head_watermark, list.last = list.last, list.last + 1
       list.everything = list.last
@@ -85,12 +97,16 @@ local function purge_tags(list, tags, known_purge, channel, capacity, database)
   end
 
   local newest_overflow = number_at_rank(-1 - capacity) or 0
-  raise_watermark(list, newest_overflow)
-  write_purge_list(list)
+  if newest_overflow > 0 or list.watermark then
+    raise_watermark(read_summary(list), newest_overflow)
+    write_purge_list(list)
+  else
+    redis.call('SET', head_key, struct.pack('>I8I8', list.head_watermark, list.last))
+  end
 
   local message = MESSAGE_PURGE .. struct.pack('>I8I8', database, previous) .. table.concat(entries)
   redis.call('PUBLISH', channel, message)
-  if list.everything > previous then
+  if (list.everything or 0) > previous then
     -- On a cluster, replicas listen for this on all other nodes (see subscription.rs).
     redis.call('PUBLISH', channel .. ':everything', message)
   end
