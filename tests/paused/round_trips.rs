@@ -23,7 +23,7 @@ use tokio::{
 use tower::{ServiceExt, service_fn};
 use tower_singleflight::{Group, Invalidation, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
 
-use crate::rig::{APP, Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until_followed, until_stored};
+use crate::rig::{APP, Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until, until_followed, until_stored};
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
 async fn warm(group: &Group<String>, size: usize) {
@@ -460,6 +460,116 @@ async fn record_survives_a_write_during_its_wait_for_a_permit() {
 
     sleep(MOMENT).await;
     assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
+}
+
+/// Fails if a replica that has guessed a miss runs the work although it finds a hit, or keeps the lease.
+#[tokio::test(start_paused = true)]
+async fn wrong_guess_serves_the_hit_and_returns_the_lease() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let (list, other) = (Job::quick(), Job::held());
+    let apps = [server.connect().await, proxies[0].connect().await].map(|redis| app_with_rule(redis, &list, &other));
+    let running = send(&apps[0], "/other");
+    other.started(1).await;
+    let queued = send(&apps[0], "/list");
+    edit(&apps[1]).await;
+    other.release();
+    answers([running, queued]).await;
+    sleep(MOMENT).await;
+
+    let before = counts(&proxies);
+    assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
+    assert!(since(&before, &proxies)[0].0 > 1, "the guess was right");
+    let states: Vec<_> = server.keys().into_iter().filter(|name| name.ends_with(":s")).collect();
+    assert!(!states.is_empty());
+    for state in states {
+        assert_eq!(server.call(&["HGET", &state, "o"]), redis::Value::Nil, "{state}");
+    }
+}
+
+/// Fails if a replica begins twice for an expired record that it knows, or more often for one that it does not.
+#[tokio::test(start_paused = true)]
+async fn expired_record_costs_a_further_begin_only_if_it_is_unknown() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(1000 * MS).stale_if_error(LONG)).await;
+    let job = Job::quick();
+    call(&groups[0], "known", &job).await.unwrap();
+    call(&groups[1], "unknown", &job).await.unwrap();
+    sleep(2000 * MS).await;
+
+    assert_eq!(costs(LED, &proxies, || call(&groups[0], "known", &job)).await.value, "run 3");
+    let twice = plus(LED, FOLLOWED);
+    assert_eq!(costs((twice.0, &twice.1), &proxies, || call(&groups[0], "unknown", &job)).await.value, "run 4");
+}
+
+/// Fails if each check of the leader transfers the expired record again.
+#[tokio::test(start_paused = true)]
+async fn waiting_replica_reads_an_expired_record_only_at_first() {
+    let server = Server::start();
+    let (proxies, groups) = proxied(&server, 2, |group| group.ttl(1000 * MS).stale_if_error(LONG)).await;
+    call(&groups[1], "key", &Job::quick()).await.unwrap();
+    sleep(2000 * MS).await;
+    let job = Job::held();
+    let leader = call(&groups[1], "key", &job);
+    job.started(1).await;
+    let follower = call(&groups[0], "key", &job);
+    until_followed(&server, &group_key("key"), 1).await;
+    sleep(MOMENT).await;
+
+    let before = counts(&proxies);
+    sleep(2100 * MS).await;
+    let commands = since(&before, &proxies).remove(0).1;
+    assert!(commands.matches("EVALSHA").count() >= 4 && !commands.contains("MGET"), "{commands}");
+    job.release();
+    assert_all(&answers([leader, follower]).await, "run 1");
+}
+
+/// Fails if the key and the tags of a write take a script each, or if one of them is left out.
+#[tokio::test(start_paused = true)]
+async fn write_is_one_script() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let job = Job::quick();
+    let page = |job: Job| get(move || job.run());
+    let pages = Router::new().route("/list", page(job.clone())).route("/edit", page(job.clone()).post(async || ()));
+    let layer = SingleflightLayer::new(proxies[0].connect().await, "test").ttl(LONG);
+    let app = pages.layer(layer.invalidation(Invalidation::new().route("/edit", ["/list"])));
+    edit(&app).await;
+    for path in ["/list", "/edit", "/list", "/edit"] {
+        send(&app, path).await.unwrap();
+    }
+    assert_eq!(job.runs(), 2);
+
+    let write = || at_once(app.clone().oneshot(Request::post("/edit").body(Body::empty()).unwrap()));
+    assert!(costs((1, "EVALSHA ZRANGE"), &proxies, write).await.is_ok());
+    assert_eq!(send(&app, "/list").await.unwrap().1, "run 3");
+    assert_eq!(send(&app, "/edit").await.unwrap().1, "run 4");
+}
+
+/// Fails if a batch, which tells near caches only if Redis knows of one, misses one.
+#[tokio::test(start_paused = true)]
+async fn batch_of_writes_reaches_a_near_cache() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let reader = group(proxies[0].connect_with(Redis::builder(APP).near_cache(1 << 20)).await).ttl(LONG);
+    let writer = group(server.connect().await).ttl(LONG);
+    let job = Job::quick();
+    let reads_redis = async || {
+        let before = counts(&proxies);
+        call(&reader, "a", &job).await.unwrap();
+        since(&before, &proxies)[0].1.contains("MGET")
+    };
+    until(false, &reads_redis).await;
+
+    writer.write_many(["a", "b"], async { Ok::<_, ()>(()) }).await.unwrap();
+    // Without a recent proof, the reader asks Redis in any case. So another key keeps the proofs coming first.
+    until(false, async || {
+        let before = counts(&proxies);
+        call(&reader, "other", &Job::quick()).await.unwrap();
+        since(&before, &proxies)[0].1.contains("MGET")
+    })
+    .await;
+    assert_eq!(call(&reader, "a", &job).await.unwrap().value, "run 2");
 }
 
 /// Fails if the body of a new record is read twice, or if it does not expire on time.

@@ -39,7 +39,7 @@ const UNCACHEABLE: u64 = 5;
 const POISONED: u64 = 6;
 
 /// The position in a reply of the first value that depends on its code.
-const VALUES: usize = 5;
+const VALUES: usize = 2;
 
 /// What a begin is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -248,9 +248,10 @@ impl Server {
             return Ok(Answer { reply: Reply::Lead, begun, fence: Fence::NONE, read: None });
         }
 
-        let fence = Fence(number(&reply, 1)?);
+        let seen = take(&mut reply, 1);
+        let fence = if seen == Value::Nil { Fence::NONE } else { Fence(number(&seen, 0)?) };
         let is_readable = reads && fence > Fence::NONE && self.health.check_restart().is_ok();
-        let read = if is_readable { read_record(key, fence, &mut reply, record, sent) } else { None };
+        let read = if is_readable { read_record(key, fence, seen, record, sent) } else { None };
         let (reply, begun) = self.begun_in(key, reply, watch, sent)?;
         Ok(Answer { reply, begun, fence, read })
     }
@@ -292,16 +293,13 @@ impl Server {
 }
 
 /// Decodes the record that the script has seen. It can change between the script and the read, which its first bytes show.
-fn read_record(key: &Key, fence: Fence, reply: &mut Value, record: Value, sent: Instant) -> Option<ReadRecord> {
-    let left = Duration::from_millis(number(reply, 2).ok()?);
+fn read_record(key: &Key, fence: Fence, mut seen: Value, record: Value, sent: Instant) -> Option<ReadRecord> {
+    let left = Duration::from_millis(number(&seen, 1).ok()?);
     // A full server can evict the result of a job again before the read, so the script returns what it has restored.
-    let bytes = body(take(reply, 3)).or_else(|| body(record))?;
+    let bytes = body(take(&mut seen, 2)).or_else(|| body(record))?;
     let size = bytes.len();
-    let of_key = match take(reply, 4) {
-        Value::Array(values) => {
-            let (now, history) = values.split_first()?;
-            expiry_in(history, fence, number(now, 0).ok()?)
-        }
+    let of_key = match seen.as_sequence()? {
+        [_, _, _, now, history @ ..] => expiry_in(history, fence, number(now, 0).ok()?),
         _ if record::is_expired(&bytes) => return None,
         _ => Validity::Current,
     };

@@ -23,122 +23,85 @@ pub(super) struct Script {
 
 macro_rules! script {
     ($name:ident, $($file:literal),+) => {
-        pub(super) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(&[include_str!("scripts/lib.lua"), $(include_str!($file)),+]));
+        pub(super) static $name: LazyLock<Script> = LazyLock::new(|| Script::new(&source!("lib.lua", $($file),+)));
     };
     // The sweeper sends its scripts with their source.
     (@short $name:ident, $file:literal) => {
-        pub(super) static $name: LazyLock<Script> = LazyLock::new(|| {
-            let files = [include_str!("scripts/lib.lua"), include_str!("scripts/lasting.lua"), include_str!($file)];
-            Script::new(&[&without_comments(&files.concat())])
-        });
+        pub(super) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(&without_comments(&source!("lib.lua", "lasting.lua", $file))));
     };
 }
 
-/// Returns a function with these files as its body. Lua creates the functions in them only if it is called.
-macro_rules! function {
-    ($signature:literal, $($file:literal),+ $(; $end:literal)?) => {
-        concat!("local function ", $signature, "\n", $(include_str!($file),)+ $($end,)? "\nend\n")
+macro_rules! source {
+    ($($file:literal),+) => {
+        assemble(&[$(($file, include_str!(concat!("scripts/", $file)))),+])
     };
 }
 
-pub(super) static BEGIN: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(&[
-        include_str!("scripts/lib.lua"),
-        include_str!("scripts/flight.lua"),
-        include_str!("scripts/variants.lua"),
-        include_str!("scripts/superseded.lua"),
-        function!(
-            "job_functions()", "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua";
-            "return { policy_that_evicts_all = policy_that_evicts_all, remove_ttl = remove_ttl, schedule = schedule }"
-        ),
-        include_str!("scripts/begin.lua"),
-    ])
-});
-script!(COMPLETE, "scripts/flight.lua", "scripts/complete.lua");
-script!(ABORT, "scripts/flight.lua", "scripts/superseded.lua", "scripts/copies.lua", "scripts/abort.lua");
-script!(RENEW, "scripts/flight.lua", "scripts/variants.lua", "scripts/renew.lua");
-script!(LEADERS, "scripts/flight.lua", "scripts/leaders.lua");
+script!(
+    BEGIN,
+    "info.lua",
+    "policy.lua",
+    "lasting.lua",
+    "notices.lua",
+    "flight.lua",
+    "reads.lua",
+    "variants.lua",
+    "superseded.lua",
+    "begin.lua"
+);
+script!(
+    WRITE,
+    "spans.lua",
+    "superseded.lua",
+    "info.lua",
+    "purges.lua",
+    "entries.lua",
+    "purge.lua",
+    "notices.lua",
+    "flight.lua",
+    "reads.lua",
+    "variants.lua",
+    "copies.lua",
+    "invalidation.lua",
+    "write_keys.lua",
+    "write.lua"
+);
+script!(COMPLETE, "notices.lua", "flight.lua", "complete.lua");
+script!(ABORT, "notices.lua", "flight.lua", "superseded.lua", "copies.lua", "abort.lua");
+script!(RENEW, "flight.lua", "variants.lua", "renew.lua");
+script!(LEADERS, "flight.lua", "leaders.lua");
 script!(
     INVALIDATE,
-    "scripts/flight.lua",
-    "scripts/variants.lua",
-    "scripts/superseded.lua",
-    "scripts/copies.lua",
-    "scripts/invalidation.lua",
-    "scripts/invalidate.lua"
+    "notices.lua",
+    "flight.lua",
+    "reads.lua",
+    "variants.lua",
+    "superseded.lua",
+    "copies.lua",
+    "invalidation.lua",
+    "invalidate.lua"
 );
-pub(super) static WRITE: LazyLock<Script> = LazyLock::new(|| {
-    Script::new(&[
-        include_str!("scripts/lib.lua"),
-        include_str!("scripts/spans.lua"),
-        function!(
-            "write_keys(channel_prefix, scope, kind, window, count, FIRST_DIGEST, replies)",
-            "scripts/flight.lua",
-            "scripts/variants.lua",
-            "scripts/superseded.lua",
-            "scripts/copies.lua",
-            "scripts/invalidation.lua",
-            "scripts/write_keys.lua"
-        ),
-        function!(
-            "purge(first_argument)",
-            "scripts/info.lua",
-            "scripts/purges.lua",
-            "scripts/entries.lua",
-            "scripts/purge.lua"
-        ),
-        include_str!("scripts/write.lua"),
-    ])
-});
-script!(
-    PUT,
-    "scripts/flight.lua",
-    "scripts/variants.lua",
-    "scripts/superseded.lua",
-    "scripts/copies.lua",
-    "scripts/put.lua"
-);
-script!(HAND_OVER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/hand_over.lua");
-script!(FOLLOW_SUPERSEDED, "scripts/flight.lua", "scripts/superseded.lua", "scripts/follow_superseded.lua");
-script!(HEDGE, "scripts/flight.lua", "scripts/variants.lua", "scripts/hedge.lua");
-script!(OFFER, "scripts/flight.lua", "scripts/superseded.lua", "scripts/offer.lua");
-script!(PERMITS, "scripts/permits.lua");
+script!(PUT, "notices.lua", "flight.lua", "reads.lua", "variants.lua", "superseded.lua", "copies.lua", "put.lua");
+script!(HAND_OVER, "notices.lua", "flight.lua", "superseded.lua", "hand_over.lua");
+script!(FOLLOW_SUPERSEDED, "flight.lua", "superseded.lua", "follow_superseded.lua");
+script!(HEDGE, "flight.lua", "variants.lua", "hedge.lua");
+script!(OFFER, "notices.lua", "flight.lua", "superseded.lua", "offer.lua");
+script!(PERMITS, "permits.lua");
 #[cfg(feature = "idempotency")]
-script!(ATTEMPTS, "scripts/info.lua", "scripts/policy.lua", "scripts/lasting.lua", "scripts/attempts.lua");
-script!(
-    CHECK,
-    "scripts/info.lua",
-    "scripts/purges.lua",
-    "scripts/wide.lua",
-    "scripts/channels.lua",
-    "scripts/check.lua"
-);
-script!(
-    RESTART,
-    "scripts/info.lua",
-    "scripts/policy.lua",
-    "scripts/purges.lua",
-    "scripts/wide.lua",
-    "scripts/restart.lua"
-);
-script!(PURGES_SINCE, "scripts/info.lua", "scripts/purges.lua", "scripts/purges_since.lua");
-script!(TRIM, "scripts/info.lua", "scripts/purges.lua", "scripts/trim.lua");
-script!(
-    LOCK_ACQUIRE,
-    "scripts/info.lua",
-    "scripts/policy.lua",
-    "scripts/lasting.lua",
-    "scripts/lock.lua",
-    "scripts/lock_acquire.lua"
-);
-script!(LOCK_EXTEND, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_extend.lua");
-script!(LOCK_RELEASE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_release.lua");
-script!(LOCK_RAISE, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_raise.lua");
-script!(LOCK_INSPECT, "scripts/lasting.lua", "scripts/lock.lua", "scripts/lock_inspect.lua");
-script!(@short CLAIM, "scripts/claim.lua");
-script!(@short SWEEP, "scripts/sweep.lua");
-script!(@short ANNOUNCE, "scripts/announce.lua");
+script!(ATTEMPTS, "notices.lua", "info.lua", "policy.lua", "lasting.lua", "attempts.lua");
+script!(CHECK, "info.lua", "purges.lua", "wide.lua", "channels.lua", "check.lua");
+script!(RESTART, "info.lua", "policy.lua", "purges.lua", "wide.lua", "restart.lua");
+script!(PURGES_SINCE, "info.lua", "purges.lua", "purges_since.lua");
+script!(TRIM, "info.lua", "purges.lua", "trim.lua");
+script!(LOCK_ACQUIRE, "info.lua", "policy.lua", "lasting.lua", "lock.lua", "lock_acquire.lua");
+script!(LOCK_EXTEND, "lasting.lua", "lock.lua", "lock_extend.lua");
+script!(LOCK_RELEASE, "notices.lua", "lasting.lua", "lock.lua", "lock_release.lua");
+script!(LOCK_RAISE, "lasting.lua", "lock.lua", "lock_raise.lua");
+script!(LOCK_INSPECT, "lasting.lua", "lock.lua", "lock_inspect.lua");
+script!(@short CLAIM, "claim.lua");
+script!(@short SWEEP, "sweep.lua");
+script!(@short ANNOUNCE, "announce.lua");
 
 pub(super) static PROBE: LazyLock<String> =
     LazyLock::new(|| without_comments(concat!(include_str!("scripts/info.lua"), include_str!("scripts/probe.lua"))));
@@ -153,6 +116,14 @@ pub(super) static RECORD_LAG: LazyLock<String> = LazyLock::new(|| {
 pub(super) static PROBE_CHANNELS: LazyLock<String> = LazyLock::new(|| {
     without_comments(concat!(include_str!("scripts/channels.lua"), include_str!("scripts/probe_channels.lua")))
 });
+
+/// Joins named files. Each replaces the lines "-- Insert name." in the later ones, and precedes those files if they have no such line.
+fn assemble(files: &[(&str, &str)]) -> String {
+    files.iter().rfold(String::new(), |later, (name, file)| {
+        let marker = format!("-- Insert {name}.");
+        if later.contains(&marker) { later.replace(&marker, file) } else { format!("{file}\n{later}") }
+    })
+}
 
 /// Replaces each constant of [`FIELDS`] with its value.
 fn with_field_names(source: &str) -> String {
@@ -186,8 +157,8 @@ pub(super) struct ScriptCall<'a> {
 }
 
 impl Script {
-    fn new(files: &[&str]) -> Self {
-        let source = with_field_names(&files.join("\n"));
+    fn new(source: &str) -> Self {
+        let source = with_field_names(source);
         Self { hash: redis::Script::new(&source).get_hash().to_owned(), source }
     }
 
@@ -235,5 +206,19 @@ mod tests {
     fn only_whole_constants_become_field_names() {
         let source = "f(FENCE,VARIANT_FENCE, MAX_FENCE, NO_FIELD)[FENCE2] .. OWNER";
         assert_eq!(with_field_names(source), "f('f','g', MAX_FENCE, '')[FENCE2] .. 'o'");
+    }
+
+    #[test]
+    fn file_goes_to_each_line_that_names_it_and_otherwise_to_the_start() {
+        let files = [("a", "A"), ("b", "B"), ("c", "(-- Insert b.)"), ("d", "-- Insert b. -- Insert c.")];
+        assert_eq!(assemble(&files), "A\nB (B)\n");
+    }
+
+    /// Fails if a script inserts a file that its list lacks, or has only after the line.
+    #[test]
+    fn each_inserted_file_is_found() {
+        for script in [&BEGIN, &COMPLETE, &INVALIDATE, &WRITE] {
+            assert!(!script.source.contains("-- Insert "), "{}", script.source);
+        }
     }
 }

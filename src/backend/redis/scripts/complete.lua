@@ -41,8 +41,7 @@ end
 -- each write of a record clears the owner.
 local holds_lease = leader == owner
   or (leader and hedge_owner_of(last_fence, redis.call('HGET', state_key, HEDGE)) == owner)
-local epoch = primary_key and (tonumber(read_or_reset('HGET', primary_key, VARIANT_EPOCH)) or math.huge) or 0
-if not holds_lease or last_fence ~= fence or tonumber(fence) <= epoch then
+if not holds_lease or last_fence ~= fence or primary_key and fence + 0 <= read_variant_epoch(primary_key) then
   return discard_upload(SUPERSEDED)
 end
 
@@ -52,7 +51,7 @@ if has_followers and small_record == '' then
 end
 
 local now = server_time()
-local total = tonumber(lifetime)
+local total = lifetime + 0
 -- The lifetime starts when the result was sent, because a server that hangs runs this script much later.
 local age = math.max(0, math.floor((now - sent_at) / 1000))
 if has_followers then
@@ -67,6 +66,7 @@ if total <= age then
 elseif upload_key and redis.call('EXISTS', upload_key) == 0 then
   return UPLOAD_MISSING
 else
+  local ttl = (has_followers or age > 0) and digits(total - age) or lifetime
   if is_job then
     -- A full server accepts this first write, and then all others.
     redis.call('HDEL', state_key, RESULT)
@@ -74,15 +74,15 @@ else
   if upload_key then
     redis.call('RENAME', upload_key, record_key)
   else
-    redis.call('SET', record_key, small_record, 'PX', digits(total - age))
+    redis.call('SET', record_key, small_record, 'PX', ttl)
   end
-  if total > tonumber(lifetime) then
+  if has_followers and total > lifetime + 0 then
     local LIFETIME_OFFSET = '12'
     redis.call('SETRANGE', record_key, LIFETIME_OFFSET, struct.pack('>I8', total))
   end
   -- This comes last, because `PEXPIRE` may delete the key, which `SETRANGE` would create again without an expiry.
   if upload_key then
-    redis.call('PEXPIRE', record_key, digits(total - age))
+    redis.call('PEXPIRE', record_key, ttl)
   end
 end
 
@@ -103,6 +103,8 @@ end
 -- The notice comes last, because a script that fails is not rolled back. A follower finds a record without a notice at
 -- its next poll, but a notice without a record would make it retry in vain.
 if has_followers then
+  -- Insert notices.lua.
+
   -- A small record is published as it is, because it contains its key and its fence.
   local notice = not is_too_large_for_notice and small_record
   publish_to(followers, channel_prefix, notice or encode_notice(NOTICE_LANDED, digest, tonumber(fence)))

@@ -12,7 +12,7 @@ local NO_HEDGE = 0
 
 local leader, last_fence, hedge, leader_inbox, followers, own_writes =
   read_state(state_key, OWNER, FENCE, HEDGE, LEADER_INBOX, FOLLOWERS, LAST_WRITES)
-local epoch, _, _, primary_writes = read_variant_epoch(primary_key)
+local epoch = read_variant_epoch(primary_key)
 local hedge_owner = hedge_owner_of(last_fence, hedge)
 
 local is_current = leader and last_fence == fence and tonumber(fence) > epoch
@@ -38,4 +38,5 @@ if owner ~= leader then
     register_variant_inbox(primary_key, inbox)
   end
 end
+local primary_writes = primary_key and read_state(primary_key, LAST_WRITES)
 return { math.floor(server_time()), primary_writes or own_writes or nil }

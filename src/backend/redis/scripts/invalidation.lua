@@ -1,4 +1,4 @@
--- Shared by the scripts that invalidate a key: inserted after superseded.lua. Each must first make a write that a full
+-- Shared by the scripts that invalidate a key. Each must first make a write that a full
 -- server accepts, and must tell the near caches.
 
 -- Removes a record and those of its variants, and ends their flights. Returns the fence of the invalidation, the epoch
@@ -25,6 +25,7 @@ local function invalidate(record_key, state_key, primary_key, state, digest, cha
   local participants
   if last_fence and (tonumber(last_fence) < fence or removes_record) then
     if state[OWNER] or state[FOLLOWERS] or state[RESULT] then
+      -- Insert superseded.lua.
       supersede(state_key, now, state[OWNER], last_fence, state[FOLLOWERS])
       -- Flights up to the epoch were notified when the epoch was raised.
       if tonumber(last_fence) > read_variant_epoch(primary_key) then

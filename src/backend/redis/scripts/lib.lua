@@ -1,12 +1,13 @@
--- Shared functions, which precede a script's own file.
+-- Shared functions. They precede a script's own file, unless that has a line such as "Insert variants.lua". Lua creates
+-- each function again on every call, so a frequent script inserts what it rarely needs into the block that needs it.
 --
 -- Times are microseconds on the clock of the server. Lua numbers are exact up to the year 2255.
 --
 -- Some servers run Lua 5.4, where `struct.unpack` returns floats. A script that returns a float sends a string, so
 -- numbers from `struct.unpack` pass `math.floor` before they are returned.
 --
--- Each miss runs two scripts, whose cost grows with their commands, fields and functions. So a script defines few
--- functions, and passes constants as text, because Redis formats each number.
+-- Each miss runs two scripts. A command costs them about 3000 instructions, and each argument, field in a reply, or
+-- conversion of a number 1000 to 2000 more. So they pass constants as text, and `text + 0` replaces the slower `tonumber`.
 --
 -- A full server refuses a command that may need memory only if the script has not written yet. So scripts that must
 -- work there, such as renewals and purges, begin with a write that needs no memory, even if it changes nothing. These
@@ -40,17 +41,4 @@ local function read_or_reset(command, key, ...)
     return redis.call(command, key, ...)
   end
   return reply
-end
-
--- The kinds of notices. `message.rs` documents the formats of all messages.
-local NOTICE_LANDED = 1
-local NOTICE_RETRY = 2
-local NOTICE_UNCACHEABLE = 3
-local NOTICE_INVALIDATED = 4
-local NOTICE_VARIANTS_INVALIDATED = 5
-local NOTICE_LOCK_GRANTED = 6
-
--- Returns a notice about the key with this digest. Depending on the kind, `number` is a fence, a duration or a flag.
-local function encode_notice(kind, digest, number)
-  return string.char(kind) .. digest .. struct.pack('>I8', number or 0)
 end

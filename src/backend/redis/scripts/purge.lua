@@ -1,4 +1,4 @@
--- The body of `purge` in write.lua. It purges results by tag, or all of them. purges.lua binds the keys.
+-- The part of write.lua that purges results by tag, or all of them. purges.lua binds the keys.
 
 local known_purge = tonumber(ARGV[first_argument])  -- the last purge that the caller knows
 local channel = ARGV[first_argument + 1]            -- of all replicas
@@ -40,6 +40,7 @@ local function move_to_spans(marker, number)
   if not free_slot then
     table.sort(spans, function(one, other) return one.last < other.last end)
     spans[#spans + 1] = { first = number, last = number }
+    -- Insert spans.lua.
     local grown, removed = merge_closest_spans(spans, server_time())
     redis.call('ZREMRANGEBYSCORE', entries_key, digits(grown.last), digits(grown.last))
     local _, last_entry = span_entries(marker, grown.slot)

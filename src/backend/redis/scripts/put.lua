@@ -20,7 +20,8 @@ if upload_key and redis.call('EXISTS', upload_key) == 0 then
 end
 
 local now = server_time()
-local epoch, variant_fence = read_variant_epoch(primary_key)
+local epoch = read_variant_epoch(primary_key)
+local variant_fence = primary_key and tonumber(redis.call('HGET', primary_key, VARIANT_FENCE)) or 0
 local record_fence = read_record_fence(record_key) or 0
 -- If this key is a primary key, its state has the fields of its own variants.
 local last_fence, leader_inbox, followers, uncacheable_until, own_epoch, own_variant_fence, variant_inboxes, leader =
@@ -42,7 +43,8 @@ if upload_key then
   redis.call('PEXPIRE', record_key, lifetime)
 end
 if primary_key then
-  store_variant_fence(primary_key, epoch, fence)
+  -- If there was no epoch, it starts just below, so older variants stay invalidated.
+  redis.call('HSET', primary_key, VARIANT_EPOCH, digits(math.min(epoch, fence - 1)), VARIANT_FENCE, digits(fence))
   extend_ttl(primary_key, now, expires_at)
 end
 

@@ -1,4 +1,4 @@
--- The body of `write_keys` in write.lua. It applies a write to primary keys and their variants, and opens its window.
+-- The part of write.lua that applies a write to primary keys and their variants, and opens its window.
 -- The model is `protocol::writes`.
 
 -- The positions in the field LAST_WRITES, which has 8 bytes for each time. The first four are the kinds of write. The
@@ -31,6 +31,7 @@ local function add_to_spans(stored, time)
     local first, last = struct.unpack('>I8I8', stored, position)
     spans[#spans + 1] = { first = first, last = last }
   end
+  -- Insert spans.lua.
   merge_closest_spans(spans, now)
   for index, span in ipairs(spans) do
     spans[index] = struct.pack('>I8I8', span.first, span.last)
@@ -52,7 +53,7 @@ for index = 1, count do
   if is_unknown and now < times[kind] + SERIES_PAUSE then
     times[kind] = math.max(now, times[kind])
   else
-    local removed_up_to = is_expiry and state[VARIANT_EPOCH] and select(3, read_variant_epoch(state_key))
+    local removed_up_to = is_expiry and state[VARIANT_EPOCH] and removal_epoch(state_key)
     local epoch, record_fence, was_marked
     fence, epoch, record_fence, was_marked =
       invalidate(record_key, state_key, nil, state, ARGV[FIRST_DIGEST + index - 1], channel_prefix, is_expiry)
@@ -85,6 +86,6 @@ for index = 1, count do
   else
     redis.call('HSET', state_key, LAST_WRITES, last_writes)
   end
-  extend_ttl(state_key, now, now + lifetime, next(state) == nil)
+  extend_ttl(state_key, now, now + lifetime, next(state) == nil and -2)
   replies[index + 1] = fence
 end
