@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::{
     answer::{Announce, Announcement, Arrival, Delivery, Served, Work, WorkResult},
     in_caller::{HeadSignal, Poller},
+    inline_driver::InlineDriver,
     nesting::{Wait, Waits},
     own_refresh::OwnRefresh,
     waiter::{Callers, Message, Waiter},
@@ -42,6 +43,8 @@ pub(crate) struct LocalFlight<T> {
     pub(crate) serves_hits: AtomicBool,
     /// Work has started while the store did not answer. A store that answers but refuses leases would refuse the next flight too.
     pub(super) began_in_outage: AtomicBool,
+    /// Set if the request that has started the flight polls its driver at first.
+    pub(super) inline_driver: OnceLock<Arc<InlineDriver>>,
     waits: OnceLock<Arc<Waits>>,
 }
 
@@ -95,6 +98,7 @@ impl<T> LocalFlight<T> {
             asked_lease: Arc::default(),
             serves_hits: AtomicBool::new(false),
             began_in_outage: AtomicBool::new(false),
+            inline_driver: OnceLock::new(),
             waits: OnceLock::new(),
         }
     }
@@ -322,6 +326,8 @@ pub(crate) struct WaiterHandle<T> {
     work: Option<Box<PolledWork<T>>>,
     /// The caller is itself the work of another flight.
     pub(crate) wait: Option<Wait>,
+    /// The flight's [`InlineDriver`] may still depend on this caller.
+    pub(super) polls_driver: bool,
 }
 
 /// The work that runs within a caller.
@@ -333,7 +339,7 @@ struct PolledWork<T> {
 
 impl<T> WaiterHandle<T> {
     pub(crate) fn new(flight: Arc<LocalFlight<T>>, caller: CallerId, messages: oneshot::Receiver<Message<T>>) -> Self {
-        Self { flight, caller, messages, work: None, wait: None }
+        Self { flight, caller, messages, work: None, wait: None, polls_driver: false }
     }
 
     /// Leaves the flight with the caller's own work. Returns `None` if it has started, or if the caller was answered.
@@ -355,12 +361,13 @@ impl<T> WaiterHandle<T> {
     where
         T: Send + 'static,
     {
+        self.inline_driver().inspect(|driver| driver.resume());
         loop {
             self.poll_own_work(cx);
             if let Some(work) = &mut self.work {
                 work.inherited.retain(|work| work.poll(cx).is_pending());
             }
-            let answer = match ready!(Pin::new(&mut self.messages).poll(cx)) {
+            let answer = match ready!(self.poll_message(cx)) {
                 Ok(Message::Poller(poller, messages)) => {
                     let work =
                         self.work.get_or_insert_with(|| Box::new(PolledWork { own: None, inherited: Vec::new() }));
@@ -381,8 +388,41 @@ impl<T> WaiterHandle<T> {
                 work.inherited.clear();
             }
             self.wait = None;
+            if let Some(driver) = self.inline_driver() {
+                let has_work = self.flight.state().flight.is_running(self.caller);
+                if has_work {
+                    driver.move_to_task()
+                } else {
+                    driver.leave_to_timer()
+                }
+                self.polls_driver = false;
+            }
             return Poll::Ready(answer);
         }
+    }
+
+    fn inline_driver(&self) -> Option<&Arc<InlineDriver>> {
+        self.flight.inline_driver.get().filter(|_| self.polls_driver)
+    }
+
+    /// Returns the next message of the driver, which this caller may have to poll first.
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message<T>, oneshot::error::RecvError>> {
+        if let Some(driver) = self.inline_driver() {
+            driver.poll();
+            let state = self.flight.state();
+            // A permit must not wait for a request that is not polled.
+            let needs_task = state.joined() > 0 || state.flight.next_queued().is_some();
+            drop(state);
+            if needs_task {
+                driver.move_to_task();
+            }
+
+            // The channel gets no waker, or this task would wake itself with each message.
+            if self.messages.is_empty() && driver.wait(cx) {
+                return Poll::Pending;
+            }
+        }
+        Pin::new(&mut self.messages).poll(cx)
     }
 
     /// Polls the caller's own work. A request that still needs its own response after the flight's answer must keep calling this.
@@ -399,6 +439,7 @@ impl<T> WaiterHandle<T> {
 impl<T> Drop for WaiterHandle<T> {
     fn drop(&mut self) {
         let caller = self.caller;
+        self.inline_driver().inspect(|driver| driver.move_to_task());
         // Most callers have their answer. They change nothing, and need no clock.
         if !self.flight.state().has_caller(caller) {
             return;

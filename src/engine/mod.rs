@@ -14,11 +14,14 @@ mod changes;
 mod commit;
 #[expect(clippy::disallowed_methods, reason = "supplies the clock of the protocol")]
 mod driver;
+#[expect(clippy::disallowed_methods, reason = "measures the age of drivers")]
+mod driver_timer;
 #[expect(clippy::disallowed_methods, reason = "measures how long work takes")]
 mod execution;
 #[expect(clippy::disallowed_methods, reason = "measures how long a read takes")]
 mod hit;
 mod in_caller;
+mod inline_driver;
 mod jitter;
 mod limit;
 #[expect(clippy::disallowed_methods, reason = "supplies the clock of a share")]

@@ -360,7 +360,14 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
         if is_new {
             let mut store = self.store_client(&waiter.flight.key, timing);
             store.miss = miss;
-            self.driver(Arc::clone(&waiter.flight), store, self.history.clone()).start();
+            let driver = self.driver(Arc::clone(&waiter.flight), store, self.history.clone());
+            // Any other work has a task, so its miss would wake another thread in any case.
+            if call.kind.is_request() {
+                driver.start_inline();
+                waiter.polls_driver = true;
+            } else {
+                driver.start();
+            }
         } else if waiter.flight.began_in_outage.load(Ordering::Relaxed)
             && self.backend.extras().is_answering(&waiter.flight.key, Duration::ZERO)
         {

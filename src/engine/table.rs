@@ -15,6 +15,7 @@ use super::{
     answer::Work,
     budget::{Budget, Reservation},
     call::Call,
+    driver_timer::DriverTimers,
     local_flight::{LocalFlight, WaiterHandle},
     parking::Parking,
     recent::Recent,
@@ -73,6 +74,7 @@ pub(crate) struct Table<T> {
     /// Has one permit, for the hedge that runs.
     pub(super) hedges: Arc<Semaphore>,
     pub(super) parking: Parking,
+    pub(super) driver_timers: DriverTimers,
     /// Only in shadow mode: when a flight of each key last heard of an invalidation.
     invalidated: Option<Recent<Digest, tokio::time::Instant>>,
 }
@@ -95,6 +97,7 @@ impl<T> Default for Table<T> {
             outage_refreshes: Mutex::default(),
             hedges: Arc::new(Semaphore::new(1)),
             parking: Parking::default(),
+            driver_timers: DriverTimers::default(),
             invalidated: None,
         }
     }
@@ -166,6 +169,9 @@ impl<T> Table<T> {
         drop(shard);
 
         let caller = joined.map_err(|waiter| waiter.work.expect("the work of a new caller has not started"))?;
+        if let Some(driver) = flight.inline_driver.get() {
+            driver.move_to_task();
+        }
         if !is_undecided {
             span.start(monitor.name(), || flight.key.digest());
             nested.upgrade().inspect(|nested| nested.wait());

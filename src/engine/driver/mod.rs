@@ -126,6 +126,13 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
         }
     }
 
+    /// Lets the request that has started the flight poll the driver. It does so next.
+    pub(super) fn start_inline(self) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        let (flight, table) = (Arc::clone(&self.flight.local), Arc::clone(&self.flight.table));
+        flight.inline_driver.get_or_init(|| table.driver_timers.add(self, &runtime));
+    }
+
     /// Runs an early refresh in a task. `reservation` counts it among the refreshing flights.
     pub(super) fn start_refresh(mut self, reservation: Reservation) {
         self.worker.reserve(reservation);

@@ -1,6 +1,7 @@
 //! A read's handler runs only inside a request, and so sees the tenant that outer middleware has put into a task-local value.
 
 mod departures;
+mod drivers;
 mod parking;
 mod permits;
 mod refreshes;
