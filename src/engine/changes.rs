@@ -56,9 +56,9 @@ impl Changed {
 }
 
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
-    /// Returns whether the keys and the tags of a write are one command. Otherwise neither should wait for the other.
-    pub(crate) fn writes_at_once(&self, changed: &Changed) -> bool {
-        changed.len() <= BATCH && self.backend.extras().writes_at_once()
+    /// Returns whether this number of keys and tags can be one command. Otherwise neither should wait for the other.
+    pub(crate) fn writes_at_once(&self, count: usize) -> bool {
+        count <= BATCH && self.backend.extras().writes_at_once()
     }
 
     /// Like [`write`](Self::write), for any number of keys or tags. Their batches are sent one after the other.

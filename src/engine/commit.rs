@@ -88,7 +88,7 @@ impl<T: Clone + Send + Sync + 'static> RunningCommit<'_, T> {
             commit.changed.keys.iter().for_each(|key| self.engine.end_outage_copies(key));
             self.engine.repeat(&commit.changed, end_copies);
         }
-        self.engine.doubt(commit.changed, false, commit.kind)
+        self.engine.doubt(vec![commit.changed], false, commit.kind)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Both are one purge, in which a key is named by its implied tag. A purge ends no flight, so however many clients abandon their writes,
 //! later callers wait for the running execution, and then share the next one.
 
-use std::{hash::BuildHasher, time::Duration};
+use std::{hash::BuildHasher, sync::Arc, time::Duration};
 
 use foldhash::fast::FixedState;
 use tokio::time::sleep;
@@ -29,24 +29,23 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// The future need not be polled. It waits within one budget, and returns whether the store has acknowledged everything.
     pub(crate) fn doubt(
         &self,
-        mut changed: Changed,
+        mut changes: Vec<Changed>,
         tags_cover_keys: bool,
         kind: WriteKind,
     ) -> impl Future<Output = bool> + use<T> {
         let kind = self.kind_in_doubt(kind);
         if self.has_windows() {
-            changed.tags = stamps(if tags_cover_keys { &[] } else { &changed.keys }, &changed.tags).into();
+            let of = |changed: &Changed| stamps(if tags_cover_keys { &[] } else { &changed.keys }, &changed.tags);
+            let tags: Arc<[Tag]> = changes.iter().flat_map(of).collect();
+            changes.iter_mut().for_each(|changed| changed.tags = Arc::default());
+            match &mut changes[..] {
+                [only] if self.writes_at_once(only.len() + tags.len()) => only.tags = tags,
+                _ => changes.push(Changed::of_tags(tags)),
+            }
             self.backend.extras().keep_purges(MARK_LIFETIME);
-        }
-        let mut changes = if self.writes_at_once(&changed) {
-            vec![changed]
         } else {
-            vec![Changed::of_keys(changed.keys, changed.settle), Changed::of_tags(changed.tags)]
-        };
-        changes.retain(|changed| changed.len() > 0);
-        if !self.has_windows() {
             let remove = |engine: &Self, changed: &_| drop(engine.write_all(changed, WriteKind::Removed, false));
-            changes.iter().for_each(|changed| self.repeat(changed, remove));
+            changes.iter().filter(|changed| changed.len() > 0).for_each(|changed| self.repeat(changed, remove));
         }
 
         let replies: Vec<_> = changes.iter().map(|changed| self.write_all(changed, kind, true)).collect();

@@ -85,10 +85,10 @@ impl Guess {
     /// The number of guesses after which a begin has ended.
     pub const MAX: u32 = 3;
 
-    /// The last guess, to which no store replies [`Reply::Record`] or [`Reply::Busy`].
+    /// The last guess, to which no store replies [`Reply::Record`] or [`Reply::Busy`]. It also follows a record that cannot be read.
     const LAST: Self = Self { floor: Fence(1 << 52), usable: Fence::NONE, removed: Fence::NONE };
 
-    /// Returns the guess that the record with this fence is still there. `None` stands for a record that cannot be read.
+    /// Returns the guess that the record with this fence is still there.
     pub fn of(fence: Fence, verdict: Option<Verdict>) -> Self {
         let fence_if = |expected| if verdict == Some(expected) { fence } else { Fence::NONE };
         let floor = if verdict == Some(Verdict::Hit) { Fence::NONE } else { fence };
@@ -103,7 +103,7 @@ impl Reply {
             (_, Some(Verdict::Hit)) => Step::Hit,
             (Self::Busy | Self::NoLease, Some(Verdict::Usable)) => Step::Stale,
             (Self::Lead | Self::NoLease, _) => Step::Accept,
-            (Self::Record | Self::Busy, _) if guesses + 1 < Guess::MAX => Step::Again(Guess::of(fence, verdict)),
+            (Self::Record | Self::Busy, Some(_)) if guesses + 1 < Guess::MAX => Step::Again(Guess::of(fence, verdict)),
             (Self::Record | Self::Busy, _) => Step::Again(Guess::LAST),
         }
     }

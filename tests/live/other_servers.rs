@@ -68,7 +68,7 @@ async fn connect_names_a_proxy_without_pub_sub() {
 async fn flights_work_if_a_missing_range_is_nil() {
     let server = Server::start();
     let proxy = Proxy::start(server.port()).await;
-    proxy.rewrite_scripts("'GETRANGE', key, '0', '135'", "'GET', key");
+    proxy.rewrite_scripts("'GETRANGE', key, '0', '11'", "'GET', key");
 
     let mut groups = Vec::new();
     for _ in 0..2 {

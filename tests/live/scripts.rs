@@ -124,7 +124,7 @@ pub async fn declared(server: &Server, operations: impl AsyncFnOnce()) -> BTreeS
     loop {
         let line = lines.next_line().await.unwrap().unwrap();
         let (from, words) = line.split_once("] ").unwrap();
-        let words: Vec<&str> = words.trim_matches('"').split("\" \"").collect();
+        let words: Vec<&str> = words[1..words.len() - 1].split("\" \"").collect();
         match words[0].to_ascii_uppercase().as_str() {
             "ECHO" => break counts,
             "EVAL" | "EVALSHA" => {

@@ -23,7 +23,7 @@ use tokio::{
 use tower::{ServiceExt, service_fn};
 use tower_singleflight::{Group, Invalidation, Key, Outcome, SingleflightLayer, backend::Redis, group::Source};
 
-use crate::rig::{APP, Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until, until_followed, until_stored};
+use crate::rig::{APP, Endpoint, MOMENT, Proxy, Server, group, proxied, takes, until_followed, until_stored};
 
 /// Runs a flight before anything is counted, so that Redis knows the scripts and the connection for large bodies exists.
 async fn warm(group: &Group<String>, size: usize) {
@@ -444,21 +444,25 @@ async fn miss_after_a_rule_begins_once() {
     assert_eq!(costs(LED_WITH_PERMIT, &proxies, || send(&apps[0], "/list")).await.1, "run 2");
 }
 
-/// Fails if the script judges a record by the time of its lease, and so deletes most results while there is a queue.
-#[tokio::test(start_paused = true)]
-async fn record_survives_a_write_during_its_wait_for_a_permit() {
-    let server = Server::start();
-    let list = Job::quick();
-    let other = Job::held();
-    let apps = [server.connect().await, server.connect().await].map(|redis| app_with_rule(redis, &list, &other));
+/// Lets the first replica store `/list` with a lease from before a write, and with work from after it.
+async fn store_after_a_write(apps: &[Router; 2], other: &Job) {
     let running = send(&apps[0], "/other");
     other.started(1).await;
     let queued = send(&apps[0], "/list");
     edit(&apps[1]).await;
     other.release();
     answers([running, queued]).await;
-
     sleep(MOMENT).await;
+}
+
+/// Fails if a replica judges a record by the time of its lease, and so discards most results while there is a queue.
+#[tokio::test(start_paused = true)]
+async fn record_survives_a_write_during_its_wait_for_a_permit() {
+    let server = Server::start();
+    let list = Job::quick();
+    let other = Job::held();
+    let apps = [server.connect().await, server.connect().await].map(|redis| app_with_rule(redis, &list, &other));
+    store_after_a_write(&apps, &other).await;
     assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
 }
 
@@ -469,13 +473,7 @@ async fn wrong_guess_serves_the_hit_and_returns_the_lease() {
     let proxies = [server.proxy()];
     let (list, other) = (Job::quick(), Job::held());
     let apps = [server.connect().await, proxies[0].connect().await].map(|redis| app_with_rule(redis, &list, &other));
-    let running = send(&apps[0], "/other");
-    other.started(1).await;
-    let queued = send(&apps[0], "/list");
-    edit(&apps[1]).await;
-    other.release();
-    answers([running, queued]).await;
-    sleep(MOMENT).await;
+    store_after_a_write(&apps, &other).await;
 
     let before = counts(&proxies);
     assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
@@ -544,32 +542,6 @@ async fn write_is_one_script() {
     assert!(costs((1, "EVALSHA ZRANGE"), &proxies, write).await.is_ok());
     assert_eq!(send(&app, "/list").await.unwrap().1, "run 3");
     assert_eq!(send(&app, "/edit").await.unwrap().1, "run 4");
-}
-
-/// Fails if a batch, which tells near caches only if Redis knows of one, misses one.
-#[tokio::test(start_paused = true)]
-async fn batch_of_writes_reaches_a_near_cache() {
-    let server = Server::start();
-    let proxies = [server.proxy()];
-    let reader = group(proxies[0].connect_with(Redis::builder(APP).near_cache(1 << 20)).await).ttl(LONG);
-    let writer = group(server.connect().await).ttl(LONG);
-    let job = Job::quick();
-    let reads_redis = async || {
-        let before = counts(&proxies);
-        call(&reader, "a", &job).await.unwrap();
-        since(&before, &proxies)[0].1.contains("MGET")
-    };
-    until(false, &reads_redis).await;
-
-    writer.write_many(["a", "b"], async { Ok::<_, ()>(()) }).await.unwrap();
-    // Without a recent proof, the reader asks Redis in any case. So another key keeps the proofs coming first.
-    until(false, async || {
-        let before = counts(&proxies);
-        call(&reader, "other", &Job::quick()).await.unwrap();
-        since(&before, &proxies)[0].1.contains("MGET")
-    })
-    .await;
-    assert_eq!(call(&reader, "a", &job).await.unwrap().value, "run 2");
 }
 
 /// Fails if the body of a new record is read twice, or if it does not expire on time.
@@ -692,4 +664,16 @@ async fn connection_sends_a_lost_script_once() {
 
     assert!(answers.into_iter().all(|answer| answer.unwrap().source == Source::Led));
     assert!(sources() - before < 10, "{} sources", sources() - before);
+}
+
+/// Fails if a replica that guesses a miss bypasses a full server, although that has a hit.
+#[tokio::test(start_paused = true)]
+async fn wrong_guess_finds_the_hit_on_a_full_server() {
+    let server = Server::start();
+    let (list, other) = (Job::quick(), Job::held());
+    let apps = [server.connect().await, server.connect().await].map(|redis| app_with_rule(redis, &list, &other));
+    store_after_a_write(&apps, &other).await;
+
+    server.set_full(true);
+    assert_eq!(send(&apps[1], "/list").await.unwrap().1, "run 1");
 }

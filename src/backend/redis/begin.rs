@@ -71,15 +71,26 @@ pub(super) struct ReadRecord {
 impl Client {
     pub(super) async fn begin(&self, key: &Key, begin: Begin, kind: BeginKind) -> Result<Begun, BackendError> {
         let (mut guess, unusable) = self.guess(key, &begin);
+        // The floor covers records that this replica has never seen.
+        let mut is_blind = guess.floor > unusable.max(guess.usable).max(guess.removed);
         let mut reads = begin.expects_record;
         let mut has_led = false;
         let mut guesses = 0;
         while guesses < Guess::MAX {
             let arrived = self.purges.head_reads.arrive();
             let answer = on_server!(self.route(key), |server| server.begin(key, begin, guess, reads, kind));
-            // The caller must give back a lease after an error.
-            let Answer { reply, begun, fence, read } =
-                answer.map_err(|failure| if has_led { failure.after_possible_effect() } else { failure })?;
+            let Answer { reply, begun, fence, read } = match answer {
+                Ok(answer) => answer,
+                // A full server refuses the lease, but may have a hit, or a purged record whose deletion makes room.
+                Err(failure) if failure.kind == ErrorKind::Refused && is_blind => {
+                    (guess, is_blind) = (Guess::default(), false);
+                    continue;
+                }
+                // The caller must give back a lease after an error.
+                Err(failure) if has_led => return Err(failure.after_possible_effect().into()),
+                Err(failure) => return Err(failure.into()),
+            };
+            is_blind = false;
             has_led |= reply == Reply::Lead;
 
             // A check of the leader needs no record, unless that has changed.
@@ -103,9 +114,12 @@ impl Client {
                     }
                 };
                 verdict = Some(record.judge(&[of_key, of_tags], Some(&begin)));
-                self.local.known.replace(key.digest(), KnownRecord::new(&record, size, sent));
-                found = Some(record).filter(|_| verdict > Some(Verdict::Removed));
-            } else if reads || fence == Fence::NONE {
+                found = (verdict > Some(Verdict::Removed)).then(|| {
+                    self.local.known.replace(key.digest(), KnownRecord::new(&record, size, sent));
+                    record
+                });
+            }
+            if found.is_none() && (reads || fence == Fence::NONE) {
                 self.local.known.remove(key.digest());
             }
 

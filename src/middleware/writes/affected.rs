@@ -96,24 +96,25 @@ impl Affected {
 
     async fn remove(&self) -> bool {
         let engine = &self.context.engine;
-        let mut changed = self.changed();
-        let has_changes = self.has_unreadable_tags || changed.len() > 0;
-        let purge = if self.has_unreadable_tags {
-            Some(Purge::All)
-        } else {
-            (!self.tags.is_empty() && !engine.writes_at_once(&changed)).then(|| Purge::Tags(self.tags.clone()))
-        };
-        if purge.is_some() {
-            changed.tags = Arc::default();
+        if let Some(changed) = self.in_one_command() {
+            engine.write_all(&changed, self.kind, true).await;
+            return true;
         }
 
-        let write = (changed.len() > 0).then(|| engine.write_all(&changed, self.kind, true));
-        let purged = async {
-            if let Some(purge) = purge {
-                self.purge(purge).await;
-            }
-        };
-        tokio::join!(biased; async { write?.await }, purged);
+        // Each waits in a task, so that their budgets run concurrently.
+        let start = |key| engine.tasks().spawn(engine.write_all(&key, self.kind, true));
+        let tasks: Vec<_> = self.changed_keys().map(start).collect();
+
+        let has_changes = self.has_unreadable_tags || !self.tags.is_empty() || !tasks.is_empty();
+        if self.has_unreadable_tags {
+            self.purge(Purge::All).await;
+        } else if !self.tags.is_empty() {
+            self.purge(Purge::Tags(self.tags.clone())).await;
+        }
+        for task in tasks {
+            // If the backend panics for one key, the others are still invalidated.
+            let _ = task.await;
+        }
         has_changes
     }
 
@@ -124,16 +125,26 @@ impl Affected {
         }
     }
 
-    fn changed(&self) -> Changed {
+    /// Returns all keys and tags, if there are any and the store can take them at once.
+    fn in_one_command(&self) -> Option<Changed> {
         // The store only keeps the time of the write for that long. Each reader applies its own window.
         let settle = self.keys.iter().map(|(_, settle)| *settle).max().unwrap_or_default();
-        Changed { keys: self.keys.iter().map(|(key, _)| key.clone()).collect(), settle, tags: self.tags[..].into() }
+        let keys = self.keys.iter().map(|(key, _)| key.clone()).collect();
+        let changed = Changed { keys, settle, tags: self.tags[..].into() };
+        let fits = !self.has_unreadable_tags && changed.len() > 0 && self.context.engine.writes_at_once(changed.len());
+        fits.then_some(changed)
+    }
+
+    fn changed_keys(&self) -> impl Iterator<Item = Changed> {
+        self.keys.iter().map(|(key, settle)| Changed::of_keys([key.clone()], *settle))
     }
 
     fn doubt(&self) -> impl Future<Output = bool> + use<> {
         invalidation("unknown_outcome");
+        let apart = || self.changed_keys().chain([Changed::of_tags(&self.tags[..])]).collect();
+        let changes = self.in_one_command().map_or_else(apart, |changed| vec![changed]);
         // Clients can invent URIs, and their stamps would fill the list of purges.
         let tags_cover_keys = self.tag_of_everything().is_some();
-        self.context.engine.doubt(self.changed(), tags_cover_keys, self.kind)
+        self.context.engine.doubt(changes, tags_cover_keys, self.kind)
     }
 }

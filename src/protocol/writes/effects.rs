@@ -10,7 +10,7 @@ use crate::protocol::{
 pub(super) type Instant = time::Instant<time::Store>;
 
 /// The window of an accepted write, and of one of unknown outcome, unless `settle` is longer. It is also the pause that ends a
-/// [series](Writes::continues_series), for which `write.lua` has the same value.
+/// [series](Writes::continues_series), for which `write_keys.lua` has the same value.
 pub const DEFAULT_WINDOW: Duration = Duration::from_secs(5);
 
 /// The shortest fresh time that a write of unknown outcome leaves to later results.
@@ -22,7 +22,7 @@ const MARGIN: Duration = Duration::from_millis(200);
 /// Without any lifetime, a result would look like one for waiting callers only, which replaces no error.
 const SHORTEST: Duration = Duration::from_micros(1);
 
-/// What a write does to the results from before it. The numbers are those of `write.lua`.
+/// What a write does to the results from before it. The numbers are those of `write_keys.lua`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WriteKind {
     /// Removes them.

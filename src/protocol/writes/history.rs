@@ -6,7 +6,7 @@
 
 use super::effects::{Expiry, Instant, WriteKind, Writes};
 
-/// The greatest number of spans. `write.lua` has the same value for each kind of write.
+/// The greatest number of spans. `write_keys.lua` has the same value for each kind of write.
 const SPANS: usize = 8;
 
 /// A time that ends with a write, and may contain any number of others.

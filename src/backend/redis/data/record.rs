@@ -45,7 +45,7 @@
 //!
 //! - Add data that older readers can ignore as an optional field.
 //! - Add data that changes the meaning of the key or the payload, such as another compression, as a required field.
-//! - Keep the version and the first 56 bytes, because any other header is a miss for the rest of the fleet. `read_record_fence` in `flight.lua`
+//! - Keep the version and the first 56 bytes, because any other header is a miss for the rest of the fleet. `read_record_fence` in `reads.lua`
 //!   reads the first 12 as well.
 //! - Never use a number again.
 

@@ -1,4 +1,4 @@
-//! The times of the last writes to a key, as `write.lua` stores them in its state.
+//! The times of the last writes to a key, as `write_keys.lua` stores them in its state.
 
 use bytes::Bytes;
 use redis::Value;

@@ -63,10 +63,10 @@ if state[EXPIRES_AT] and tonumber(state[EXPIRES_AT]) <= now and redis.call('PTTL
   state = {}
 end
 
--- The result of a job comes back from its copy, because it may have been evicted or damaged.
+-- The result of a job comes back from its copy if it was evicted. The greatest floor says that it may be unreadable.
 local has_copy = state[RESULT] and state[RESULT_FENCE] == state[FENCE] and state[RESULT_UNTIL] - now >= 1000
   and not is_deleted
-if has_copy then
+if has_copy and (not record or floor == 2 ^ 52) then
   local left = math.floor((state[RESULT_UNTIL] - now) / 1000)
   -- A full server accepts this first write, and then all others.
   redis.call('UNLINK', record_key)

@@ -2,8 +2,12 @@
 -- which on a cluster is followed by the suffix of this node's own channel (see subscription.rs).
 local function drop_near_copies(record_key, channel_prefix, scope)
   local MESSAGE_CHANGED = '\10'
-  local database, node_suffix = string.match(scope, '^([^:]*)(.*)$')
-  local primary_digest = string.match(record_key, '{(%x+)}')
+  local database, node_suffix = scope, ''
+  if string.find(scope, ':', 1, true) then
+    database, node_suffix = string.match(scope, '^([^:]*)(.*)$')
+  end
+  local brace = string.find(record_key, '{', 1, true)
+  local primary_digest = string.sub(record_key, brace + 1, brace + 32)
   local channel = channel_prefix .. 'near'
   local message = MESSAGE_CHANGED .. primary_digest .. database
   redis.call('PUBLISH', channel, message)
@@ -16,11 +20,4 @@ local function drop_near_copies(record_key, channel_prefix, scope)
       redis.call('PUBLISH', channel .. node_suffix, message)
     end
   end
-end
-
--- Returns false if a single server knows that no replica has a near cache. It cannot know without the ACL permission for
--- `PUBSUB`, or if replicas subscribe on another server, which leaves even the channel of all replicas without a subscriber.
-local function may_have_near_caches(channel_prefix)
-  local counts = redis.pcall('PUBSUB', 'NUMSUB', channel_prefix .. 'near', channel_prefix .. 'all')
-  return counts.err or counts[2] > 0 or counts[4] == 0
 end

@@ -39,9 +39,6 @@ local function add_to_spans(stored, time)
   return table.concat(spans)
 end
 
--- A message for each key would be a third of the cost of a batch.
-local tells_near_caches = count == 1 or may_have_near_caches(channel_prefix)
-
 for index = 1, count do
   local record_key, state_key = KEYS[#KEYS - 2 * (count - index) - 1], KEYS[#KEYS - 2 * (count - index)]
   local state = read_whole_state(state_key)
@@ -57,9 +54,7 @@ for index = 1, count do
     local epoch, record_fence, was_marked
     fence, epoch, record_fence, was_marked =
       invalidate(record_key, state_key, nil, state, ARGV[FIRST_DIGEST + index - 1], channel_prefix, is_expiry)
-    if tells_near_caches then
-      drop_near_copies(record_key, channel_prefix, scope)
-    end
+    drop_near_copies(record_key, channel_prefix, scope)
 
     -- The spans may lack the previous write, because a stored state may have it only in LAST_WRITES. If the state was
     -- evicted, a marked record may have expired as soon as its work began.
