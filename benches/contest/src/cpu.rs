@@ -1,6 +1,6 @@
-//! The CPU time of this process and of the servers that it has started, from Linux's `/proc`.
+//! The CPU time of this process and of the servers that it has started, from Linux's CPU clocks.
 
-use std::{collections::HashMap, fs, iter, process};
+use std::{collections::HashMap, fs, iter, mem::MaybeUninit, process};
 
 use rustix::param::clock_ticks_per_second;
 use tokio::time::Instant;
@@ -15,6 +15,12 @@ pub struct Cpu {
     pub service: f64,
 }
 
+impl Cpu {
+    pub fn divided_by(self, divisor: f64) -> Self {
+        Self { generator: self.generator / divisor, postgres: self.postgres / divisor, service: self.service / divisor }
+    }
+}
+
 pub struct Meter {
     start: Instant,
     used: Cpu,
@@ -25,22 +31,45 @@ impl Meter {
         Self { start: Instant::now(), used: used() }
     }
 
-    /// Returns the mean number of busy cores since the start.
-    pub fn cores(&self) -> Cpu {
+    /// Returns the CPU seconds since the start.
+    pub fn seconds(&self) -> Cpu {
         let now = used();
-        let seconds = self.start.elapsed().as_secs_f64();
         Cpu {
-            generator: (now.generator - self.used.generator) / seconds,
-            postgres: (now.postgres - self.used.postgres) / seconds,
-            service: (now.service - self.used.service) / seconds,
+            generator: now.generator - self.used.generator,
+            postgres: now.postgres - self.used.postgres,
+            service: now.service - self.used.service,
         }
     }
+
+    /// Returns the mean number of busy cores since the start.
+    pub fn cores(&self) -> Cpu {
+        self.seconds().divided_by(self.start.elapsed().as_secs_f64())
+    }
+}
+
+/// Returns the CPU seconds of a process, or `None` if it no longer exists.
+///
+/// The clock counts nanoseconds and includes ended threads. `/proc/ID/stat` rounds to 10 ms, and `schedstat` loses ended threads.
+pub fn seconds_of(process: u32) -> Option<f64> {
+    let process = process.try_into().ok()?;
+    let mut clock = 0;
+    let mut time = MaybeUninit::uninit();
+    // SAFETY: Both pointers are valid for writes, and `clock_gettime` initializes `time` if it returns 0.
+    let time = unsafe {
+        if libc::clock_getcpuclockid(process, &raw mut clock) != 0 || libc::clock_gettime(clock, time.as_mut_ptr()) != 0
+        {
+            return None;
+        }
+        time.assume_init()
+    };
+    Some(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
 
 struct Process {
     name: String,
     parent: u32,
     seconds: f64,
+    /// Linux reports these only in clock ticks.
     seconds_of_ended_children: f64,
 }
 
@@ -54,7 +83,7 @@ impl Process {
         Some(Self {
             name: name.to_owned(),
             parent: fields[1].parse().ok()?,
-            seconds: seconds(14)? + seconds(15)?,
+            seconds: seconds_of(id)?,
             seconds_of_ended_children: seconds(16)? + seconds(17)?,
         })
     }
