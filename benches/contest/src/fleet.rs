@@ -16,6 +16,7 @@ use support::{daemon::Daemon, wait::Polling};
 use tokio::time::sleep;
 
 use crate::{
+    browser,
     caches::purge::{self, ALL},
     contender::Contender,
     cpu::Meter,
@@ -24,6 +25,14 @@ use crate::{
     overrides::{LOG, Overrides},
     workload::all_pages,
 };
+
+/// The settings of a fleet, apart from its contender.
+#[derive(Clone)]
+pub struct Setup {
+    pub uses_standby: bool,
+    pub has_browsers: bool,
+    pub overrides: Overrides,
+}
 
 pub struct Fleet {
     pub clients: Clients,
@@ -36,7 +45,8 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    pub async fn start(contender: Contender, databases: &Databases, uses_standby: bool, overrides: &Overrides) -> Self {
+    pub async fn start(contender: Contender, databases: &Databases, setup: &Setup) -> Self {
+        let Setup { uses_standby, has_browsers, overrides } = setup;
         let redis = support::Server::start_with(&[]);
         let mut servers = Vec::new();
         let mut logs = Vec::new();
@@ -67,7 +77,8 @@ impl Fleet {
 
         // Each replica has replaced a view, which locks it on the standby until that has applied the commit.
         databases.await_standby().await;
-        let clients = Clients::new(entrances.clone(), uses_standby.then(|| databases.progress.clone()));
+        let headers = if *has_browsers { browser::HEADERS } else { &[] };
+        let clients = Clients::new(entrances.clone(), headers, uses_standby.then(|| databases.progress.clone()));
         Self { clients, contender, entrances, logs, _servers: servers, redis }
     }
 

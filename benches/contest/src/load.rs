@@ -7,7 +7,7 @@ use std::{
 
 use reqwest::{
     Method, RequestBuilder,
-    header::{CONTENT_TYPE, HOST},
+    header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue},
 };
 use tokio::{
     task::JoinSet,
@@ -30,14 +30,24 @@ pub struct Clients(Arc<Shared>);
 struct Shared {
     http: reqwest::Client,
     addresses: [String; 2],
+    /// Each request has these.
+    headers: HeaderMap,
     oracle: Mutex<Oracle>,
     /// `None` if all reads go to the primary.
     standby: Option<Progress>,
 }
 
 impl Clients {
-    pub fn new(addresses: [String; 2], standby: Option<Progress>) -> Self {
-        Self(Arc::new(Shared { http: http_client(), addresses, oracle: Mutex::default(), standby }))
+    pub fn new(
+        addresses: [String; 2],
+        further_headers: &[(&'static str, &'static str)],
+        standby: Option<Progress>,
+    ) -> Self {
+        let mut headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("blog.test"))]);
+        for &(name, value) in further_headers {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        Self(Arc::new(Shared { http: http_client(), addresses, headers, oracle: Mutex::default(), standby }))
     }
 
     /// Sends the requests, but stops as soon as more than `max_failures` have failed.
@@ -112,7 +122,10 @@ impl Clients {
     }
 
     fn request(&self, replica: usize, method: Method, uri: &str) -> RequestBuilder {
-        self.0.http.request(method, format!("http://{}{uri}", self.0.addresses[replica])).header(HOST, "blog.test")
+        self.0
+            .http
+            .request(method, format!("http://{}{uri}", self.0.addresses[replica]))
+            .headers(self.0.headers.clone())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the blog on a real PostgreSQL behind each cache, and prints how many clients it serves and how many pages are old. See README.md.
 
+mod browser;
 mod caches;
 mod commands;
 mod contender;
@@ -25,7 +26,7 @@ use tokio::{runtime, signal::ctrl_c, time::Instant};
 use crate::{
     contender::Contender,
     database::{Databases, Schema},
-    fleet::Fleet,
+    fleet::{Fleet, Setup},
     overrides::Overrides,
     report::Report,
     scenarios::Part,
@@ -67,6 +68,12 @@ struct Flags {
     /// Let each handler wait before its query, as if it called another service.
     #[arg(long, value_name = "MILLISECONDS")]
     wait: Option<u64>,
+    /// Let the clients send the 14 headers of a navigation in Chrome.
+    #[arg(long)]
+    browser: bool,
+    /// Give this crate's contenders `public(true)`, except for `defaults`.
+    #[arg(long)]
+    public: bool,
     #[command(subcommand)]
     role: Option<Role>,
 }
@@ -84,8 +91,10 @@ impl Flags {
         if self.indexed { Schema::Indexed } else { Schema::Plain }
     }
 
-    fn overrides(&self) -> Overrides {
-        Overrides { verify: self.verify, without: None, max_executions: self.max_executions, wait: self.wait }
+    fn setup(&self) -> Setup {
+        let Self { verify, max_executions, wait, public, .. } = *self;
+        let overrides = Overrides { verify, without: None, max_executions, wait, public };
+        Setup { uses_standby: !self.no_standby, has_browsers: self.browser, overrides }
     }
 
     fn selects(&self, contender: Contender, part: Part) -> bool {
@@ -104,9 +113,7 @@ fn main() -> ExitCode {
 
     let tables = async {
         match &flags.role {
-            Some(Role::Verify(rounds)) => {
-                verify::measure(rounds, flags.schema(), &flags.overrides(), flags.peak, !flags.no_standby).await
-            }
+            Some(Role::Verify(rounds)) => verify::measure(rounds, flags.schema(), &flags.setup(), flags.peak).await,
             _ => measure(&flags).await.to_string(),
         }
     };
@@ -126,8 +133,8 @@ async fn measure(flags: &Flags) -> Report {
     let start = Instant::now();
     let step = Duration::from_secs(flags.step);
     let databases = Databases::start(flags.schema()).await;
-    let overrides = flags.overrides();
-    let mut report = Report::new(flags.schema(), flags.rate, step, flags.peak, !flags.no_standby);
+    let setup = flags.setup();
+    let mut report = Report::new(flags.schema(), flags.rate, step, flags.peak, &setup);
 
     for &contender in Contender::value_variants() {
         let parts: Vec<_> = Part::value_variants().iter().filter(|part| flags.selects(contender, **part)).collect();
@@ -137,7 +144,7 @@ async fn measure(flags: &Flags) -> Report {
 
         eprintln!("{} (after {} s)", contender.name(), start.elapsed().as_secs());
         databases.reset().await;
-        let mut fleet = Fleet::start(contender, &databases, !flags.no_standby, &overrides).await;
+        let mut fleet = Fleet::start(contender, &databases, &setup).await;
         for part in parts {
             fleet.warm_up().await;
             match part {

@@ -18,7 +18,7 @@ const RULES: [(&str, &[&str]); 2] = [
 ];
 
 /// How a replica differs from the blog. All but `wait` concern only this crate's contenders.
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub struct Overrides {
     #[arg(long)]
     pub verify: Option<f64>,
@@ -28,6 +28,8 @@ pub struct Overrides {
     pub max_executions: Option<usize>,
     #[arg(long)]
     pub wait: Option<u64>,
+    #[arg(long)]
+    pub public: bool,
 }
 
 impl Overrides {
@@ -35,7 +37,8 @@ impl Overrides {
         let verify = self.verify.iter().map(|share| format!("--verify={share}"));
         let without = self.without.iter().map(|target| format!("--without={target}"));
         let limit = self.max_executions.iter().map(|limit| format!("--max-executions={limit}"));
-        verify.chain(without).chain(limit).chain(self.wait.iter().map(|millis| format!("--wait={millis}")))
+        let wait = self.wait.iter().map(|millis| format!("--wait={millis}"));
+        verify.chain(without).chain(limit).chain(wait).chain(self.public.then(|| "--public".into()))
     }
 
     /// Returns the blog's routes, whose handlers may first wait as if for another service.
@@ -49,6 +52,7 @@ impl Overrides {
 
     /// Changes the layer, and sends the warnings of this process to [`LOG`].
     pub fn apply(&self, layer: SingleflightLayer) -> SingleflightLayer {
+        let layer = if self.public { layer.public(true) } else { layer };
         let Some(share) = self.verify else { return layer };
         let log = File::create(LOG).expect("the directory is writable");
         tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).with_writer(log).init();

@@ -5,6 +5,7 @@ use std::{fmt, num::NonZeroUsize, thread, time::Duration};
 use crate::{
     contender::Contender,
     database::{LAG, Schema},
+    fleet::Setup,
     load::TIMEOUT,
     scenarios::{AFTER_FLUSH, CRAWL, Crawl, Flush, GOODPUT, OUTAGE, Step},
     tally::{Outcome, Tally},
@@ -30,20 +31,14 @@ struct Table {
 }
 
 impl Report {
-    pub fn new(schema: Schema, rate: Option<u32>, step: Duration, peak: u32, uses_standby: bool) -> Self {
-        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let source = if uses_standby { format!("a standby that lags by {LAG:?}") } else { "the primary".into() };
-        let indexes = if schema == Schema::Indexed { "has" } else { "lacks" };
+    pub fn new(schema: Schema, rate: Option<u32>, step: Duration, peak: u32, setup: &Setup) -> Self {
         let seconds = step.as_secs();
         let load = match rate {
             Some(rate) => format!("Steady load: {rate} requests/s for {seconds} s"),
             None => format!("Rising load: the highest rate at which 99 % arrive in time, in steps of {seconds} s"),
         };
         Self {
-            setup: format!(
-                "Two replicas read from {source}, on {cores} cores in all. The database {indexes} its indexes. Clients leave after {} s.",
-                TIMEOUT.as_secs()
-            ),
+            setup: describe(schema, setup),
             rising_load: Table::new(load, "lines | writes | requests/s | older than the database, in all steps"),
             flush: Table::new(
                 format!("The cache is flushed at {peak} requests/s"),
@@ -123,6 +118,20 @@ impl Table {
             cpu.service,
         ));
     }
+}
+
+/// Returns the line above the tables.
+pub fn describe(schema: Schema, setup: &Setup) -> String {
+    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let source = if setup.uses_standby { format!("a standby that lags by {LAG:?}") } else { "the primary".into() };
+    let indexes = if schema == Schema::Indexed { "has" } else { "lacks" };
+    let browsers = if setup.has_browsers { " They send a browser's headers." } else { "" };
+    let public = if setup.overrides.public { " This crate has `public(true)`, except in `defaults`." } else { "" };
+    format!(
+        "Two replicas read from {source}, on {cores} cores in all. The database {indexes} its indexes. \
+         Clients leave after {} s.{browsers}{public}",
+        TIMEOUT.as_secs()
+    )
 }
 
 /// Returns the cells for p50 and p99.

@@ -7,8 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     contender::Contender,
     database::{Databases, Schema},
-    fleet::Fleet,
-    overrides::Overrides,
+    fleet::{Fleet, Setup},
     scenarios,
 };
 
@@ -35,13 +34,15 @@ pub fn parse_share(text: &str) -> Result<f64, &'static str> {
 }
 
 /// Runs the rounds, and returns their table in Markdown.
-pub async fn measure(rounds: &Rounds, schema: Schema, overrides: &Overrides, peak: u32, uses_standby: bool) -> String {
-    let share = overrides.verify.unwrap_or(DEFAULT_SHARE);
+pub async fn measure(rounds: &Rounds, schema: Schema, setup: &Setup, peak: u32) -> String {
+    let share = setup.overrides.verify.unwrap_or(DEFAULT_SHARE);
     let databases = Databases::start(schema).await;
     let start = async |without| {
         databases.reset().await;
-        let overrides = Overrides { verify: Some(share), without, ..*overrides };
-        let fleet = Fleet::start(Contender::Rules, &databases, uses_standby, &overrides).await;
+        let mut setup = setup.clone();
+        setup.overrides.verify = Some(share);
+        setup.overrides.without = without;
+        let fleet = Fleet::start(Contender::Rules, &databases, &setup).await;
         fleet.warm_up().await;
         fleet
     };
