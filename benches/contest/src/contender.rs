@@ -34,6 +34,11 @@ impl Contender {
         }
     }
 
+    /// Returns its name on the command line.
+    pub fn argument(self) -> String {
+        self.to_possible_value().expect("none is hidden").get_name().into()
+    }
+
     /// Returns the lines of its configuration and of the code that it needs to invalidate pages.
     pub fn lines(self) -> usize {
         let purge = include_str!("caches/purge.rs");

@@ -11,7 +11,6 @@ use std::{
 };
 
 use blog::ladder::TTL;
-use clap::ValueEnum;
 use support::{daemon::Daemon, wait::Polling};
 use tokio::time::sleep;
 
@@ -32,6 +31,8 @@ pub struct Setup {
     pub uses_standby: bool,
     pub has_browsers: bool,
     pub overrides: Overrides,
+    /// Another build of this program, which then runs the replicas.
+    pub program: Option<PathBuf>,
 }
 
 pub struct Fleet {
@@ -46,15 +47,16 @@ pub struct Fleet {
 
 impl Fleet {
     pub async fn start(contender: Contender, databases: &Databases, setup: &Setup) -> Self {
-        let Setup { uses_standby, has_browsers, overrides } = setup;
+        let Setup { uses_standby, has_browsers, overrides, program } = setup;
+        let program = program.clone().unwrap_or_else(|| env::current_exe().expect("the path of this program is known"));
         let redis = support::Server::start_with(&[]);
         let mut servers = Vec::new();
         let mut logs = Vec::new();
         for _ in 0..2 {
             let replica = |address: &str, dir: &Path| {
                 logs.push(dir.join(LOG));
-                let mut command = in_own_session(env::current_exe().expect("the path of this program is known"));
-                command.args(["replica", contender.to_possible_value().expect("none is hidden").get_name(), address]);
+                let mut command = in_own_session(&program);
+                command.args(["replica", &contender.argument(), address]);
                 command.args([&redis.url(), &databases.primary.url]);
                 command.args(uses_standby.then_some(&databases.standby.url));
                 command.args(overrides.to_args());

@@ -3,6 +3,7 @@
 mod browser;
 mod caches;
 mod commands;
+mod compare;
 mod contender;
 mod cpu;
 mod database;
@@ -10,8 +11,10 @@ mod fleet;
 mod load;
 mod oracle;
 mod overrides;
+mod redis_process;
 mod replica;
 mod report;
+mod rounds;
 mod scenarios;
 mod standby;
 mod tally;
@@ -20,10 +23,11 @@ mod workload;
 
 use std::{process::ExitCode, time::Duration};
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error::ErrorKind};
 use tokio::{runtime, signal::ctrl_c, time::Instant};
 
 use crate::{
+    compare::Load,
     contender::Contender,
     database::{Databases, Schema},
     fleet::{Fleet, Setup},
@@ -31,7 +35,6 @@ use crate::{
     report::Report,
     scenarios::Part,
     verify::Rounds,
-    workload::{FEW_WRITES, MANY_WRITES},
 };
 
 /// Compares caches in front of a real database. Progress goes to stderr, and the tables to stdout.
@@ -46,7 +49,7 @@ struct Flags {
     /// Run only these contenders, each in all selected parts.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     contenders: Vec<Contender>,
-    /// The length of each step of the rising load.
+    /// The length of each step of the rising load, and of `compare`.
     #[arg(long, value_name = "SECONDS", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
     step: u64,
     /// Instead of searching for the highest rate, try only this one.
@@ -82,6 +85,8 @@ struct Flags {
 enum Role {
     /// Instead of the contest, measure how soon the log names a target that a rule lacks.
     Verify(Rounds),
+    /// Instead of the contest, compare the CPU time of contenders at `--rate`, or else at `--peak`.
+    Compare(compare::Flags),
     #[command(hide = true)]
     Replica(replica::Flags),
 }
@@ -94,7 +99,22 @@ impl Flags {
     fn setup(&self) -> Setup {
         let Self { verify, max_executions, wait, public, .. } = *self;
         let overrides = Overrides { verify, without: None, max_executions, wait, public };
-        Setup { uses_standby: !self.no_standby, has_browsers: self.browser, overrides }
+        Setup { uses_standby: !self.no_standby, has_browsers: self.browser, overrides, program: None }
+    }
+
+    /// Returns the load of `compare`, or exits if a flag does not apply to that command.
+    fn steady_load(&self) -> Load {
+        let refuse = |message: &str| -> ! { Self::command().error(ErrorKind::ArgumentConflict, message).exit() };
+        if !self.contenders.is_empty() {
+            refuse("name the contenders after `compare`, instead of in `--contenders`");
+        }
+        if self.parts.iter().any(|part| part.mix().is_none()) {
+            refuse("`compare` has only the parts few-writes and many-writes");
+        }
+
+        let parts = Part::value_variants().iter().filter(|part| self.parts.is_empty() || self.parts.contains(part));
+        let mixes = parts.filter_map(|part| part.mix()).collect();
+        Load { mixes, rate: self.rate.unwrap_or(self.peak), length: Duration::from_secs(self.step) }
     }
 
     fn selects(&self, contender: Contender, part: Part) -> bool {
@@ -114,6 +134,9 @@ fn main() -> ExitCode {
     let tables = async {
         match &flags.role {
             Some(Role::Verify(rounds)) => verify::measure(rounds, flags.schema(), &flags.setup(), flags.peak).await,
+            Some(Role::Compare(entrants)) => {
+                compare::measure(entrants, flags.schema(), &flags.setup(), &flags.steady_load()).await
+            }
             _ => measure(&flags).await.to_string(),
         }
     };
@@ -149,7 +172,7 @@ async fn measure(flags: &Flags) -> Report {
             fleet.warm_up().await;
             match part {
                 Part::FewWrites | Part::ManyWrites => {
-                    let mix = if *part == Part::FewWrites { FEW_WRITES } else { MANY_WRITES };
+                    let mix = part.mix().expect("both parts have a mix");
                     report.rising_load(
                         contender,
                         mix,

@@ -13,7 +13,7 @@ use crate::{
     fleet::Fleet,
     load::Clients,
     tally::{Outcome, Tally},
-    workload::{self, FEW_WRITES, Mix},
+    workload::{self, FEW_WRITES, MANY_WRITES, Mix},
 };
 
 /// The search halves a range of requests per second [`PROBES`] times, on a logarithmic scale. That leaves steps of 14 % and of 9 %.
@@ -48,6 +48,15 @@ pub enum Part {
 }
 
 impl Part {
+    /// Returns the mix of a rising or steady load, or `None` for the other parts.
+    pub fn mix(self) -> Option<Mix> {
+        match self {
+            Self::FewWrites => Some(FEW_WRITES),
+            Self::ManyWrites => Some(MANY_WRITES),
+            Self::Crawler | Self::Flush | Self::Outage => None,
+        }
+    }
+
     /// Returns whether a complete run includes the contender in this part, which keeps it to about 20 minutes.
     pub fn includes(self, contender: Contender) -> bool {
         match contender {
