@@ -9,6 +9,7 @@ mod cpu;
 mod database;
 mod fleet;
 mod load;
+mod lone;
 mod oracle;
 mod overrides;
 mod redis_process;
@@ -87,6 +88,9 @@ enum Role {
     Verify(Rounds),
     /// Instead of the contest, compare the CPU time of contenders at `--rate`, or else at `--peak`.
     Compare(compare::Flags),
+    /// `benches/contest/lone` builds its arguments.
+    #[command(hide = true)]
+    Lone(lone::Flags),
     #[command(hide = true)]
     Replica(replica::Flags),
 }
@@ -137,6 +141,7 @@ fn main() -> ExitCode {
             Some(Role::Compare(entrants)) => {
                 compare::measure(entrants, flags.schema(), &flags.setup(), &flags.steady_load()).await
             }
+            Some(Role::Lone(builds)) => lone::measure(builds).await,
             _ => measure(&flags).await.to_string(),
         }
     };
