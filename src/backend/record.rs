@@ -6,8 +6,7 @@ use super::{Fence, Lifetimes, Tags};
 #[cfg(feature = "redis")]
 use crate::protocol::{
     lease::Begin,
-    records::{Verdict, judge_record},
-    validity::Validity,
+    records::{Effect, Verdict, judge_record},
 };
 use crate::{
     monitor::TraceId,
@@ -104,11 +103,11 @@ impl Found {
 
     /// Returns the [verdict](judge_record) on the result, and applies the expiries among the `writes`.
     #[cfg(feature = "redis")]
-    pub(super) fn judge(&mut self, writes: &[Validity], begin: Option<&Begin>) -> Verdict {
+    pub(super) fn judge(&mut self, writes: &[Effect], begin: Option<&Begin>) -> Verdict {
         let mut info = self.info();
         let verdict = judge_record(&mut info, writes, begin);
         RecordInfo { age: self.age, lifetimes: self.lifetimes, .. } = info;
-        if writes.iter().any(|validity| validity.expiry().is_some()) {
+        if writes.iter().any(|effect| matches!(effect, Effect::Expired(..))) {
             self.tags.set_provisional();
         }
         verdict

@@ -28,6 +28,16 @@ struct State {
     driver: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     host: Host,
     is_woken: bool,
+    stage: Stage,
+}
+
+/// A request yields once between the start of its flight and its result. Otherwise, with a store and a handler that never wait, no
+/// concurrent request could join it, and a test on `Memory` would miss what is shared in production.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    MustYield,
+    HasYielded,
 }
 
 /// Who polls the driver.
@@ -46,7 +56,8 @@ impl InlineDriver {
         runtime: Handle,
         timer: UnboundedSender<Arc<Self>>,
     ) -> Arc<Self> {
-        let state = State { driver: Some(Box::pin(driver)), host: Host::Request(None), is_woken: true };
+        let state =
+            State { driver: Some(Box::pin(driver)), host: Host::Request(None), is_woken: true, stage: Stage::New };
         Arc::new(Self { state: Mutex::new(state), runtime, timer })
     }
 
@@ -64,6 +75,11 @@ impl InlineDriver {
     /// Polls the driver if it was woken.
     pub(super) fn poll(self: &Arc<Self>) {
         let mut state = lock(&self.state);
+        match state.stage {
+            Stage::New => state.stage = Stage::MustYield,
+            Stage::MustYield => return,
+            Stage::HasYielded => {}
+        }
         let is_woken = mem::take(&mut state.is_woken);
         let Some(mut driver) = state.driver.take_if(|_| is_woken) else { return };
         drop(state);
@@ -87,6 +103,7 @@ impl InlineDriver {
     /// Has the driver wake the request. Returns `false` if the driver no longer depends on it.
     pub(super) fn wait(&self, cx: &Context<'_>) -> bool {
         let mut state = lock(&self.state);
+        state.stage = Stage::HasYielded;
         let State { host: Host::Request(waker), is_woken, .. } = &mut *state else { return false };
         if *is_woken {
             drop(state);
@@ -101,7 +118,7 @@ impl InlineDriver {
     pub(super) fn leave_to_timer(self: &Arc<Self>) {
         let mut state = lock(&self.state);
         if let Host::Request(_) = state.host {
-            state.host = Host::Timer;
+            (state.host, state.stage) = (Host::Timer, Stage::HasYielded);
             if state.is_woken {
                 drop(state);
                 self.wake_by_ref();

@@ -391,9 +391,9 @@ impl<T> WaiterHandle<T> {
             if let Some(driver) = self.inline_driver() {
                 let has_work = self.flight.state().flight.is_running(self.caller);
                 if has_work {
-                    driver.move_to_task()
+                    driver.move_to_task();
                 } else {
-                    driver.leave_to_timer()
+                    driver.leave_to_timer();
                 }
                 self.polls_driver = false;
             }

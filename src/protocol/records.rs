@@ -2,8 +2,9 @@
 
 use super::{
     lease::{Begin, Fence, RecordInfo},
+    time::{Instant, Store},
     validity::Validity,
-    writes::expire,
+    writes::{Expiry, expire},
 };
 
 /// What a caller may do with a stored record.
@@ -19,17 +20,38 @@ pub enum Verdict {
     Hit,
 }
 
+/// What the writes to its key, or those to its tags, have done to a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// None concerns it.
+    Untouched,
+    /// It expires early. The time is that of the store.
+    Expired(Expiry, Instant<Store>),
+    /// It must not be used.
+    Removed,
+}
+
+impl From<Validity> for Effect {
+    fn from(validity: Validity) -> Self {
+        match validity.expiry() {
+            Some((expiry, now)) => Self::Expired(expiry, now),
+            // The engine holds back a record whose purge is pending.
+            None if validity.is_kept() => Self::Untouched,
+            None => Self::Removed,
+        }
+    }
+}
+
 /// Returns the verdict on a record, and shortens its lifetimes if it has expired early.
 ///
-/// `writes` has the effects of the writes to its key and to its tags. A plain read has no `begin`.
+/// A plain read has no `begin`.
 #[inline]
-pub fn judge_record(record: &mut RecordInfo, writes: &[Validity], begin: Option<&Begin>) -> Verdict {
-    for validity in writes {
-        if !validity.is_kept() {
-            return Verdict::Removed;
-        }
-        if let Some((expiry, now)) = validity.expiry() {
-            *record = expire(*record, expiry, now);
+pub fn judge_record(record: &mut RecordInfo, writes: &[Effect], begin: Option<&Begin>) -> Verdict {
+    for effect in writes {
+        match *effect {
+            Effect::Untouched => {}
+            Effect::Expired(expiry, now) => *record = expire(*record, expiry, now),
+            Effect::Removed => return Verdict::Removed,
         }
     }
 

@@ -161,7 +161,7 @@ impl Case {
                 Some(Mutation::TrustsFloor) if fence <= guess.floor => Verdict::Kept,
                 Some(Mutation::TrustsUsable) if reply == Reply::Busy => Verdict::Usable,
                 Some(Mutation::AwaitedIsHit) if is_awaited && self.write == Write::Open => Verdict::Hit,
-                _ => judge_record(record, &[self.validity(fence)], Some(&self.begin)),
+                _ => judge_record(record, &[self.validity(fence).into()], Some(&self.begin)),
             });
             let record = record.filter(|_| verdict > Some(Verdict::Removed));
 
@@ -243,7 +243,7 @@ fn any_guess_ends_like_an_atomic_begin() {
 fn right_guess_takes_one_round_trip() {
     for case in cases().into_iter().filter(|case| case.race == Race::None) {
         let Some(mut record) = case.slot().get(NOW) else { continue };
-        let verdict = judge_record(&mut record, &[case.validity(FENCE)], Some(&case.begin));
+        let verdict = judge_record(&mut record, &[case.validity(FENCE).into()], Some(&case.begin));
         assert_eq!(Case { guess: Guess::of(FENCE, Some(verdict)), ..case }.check(None), Ok(1), "{case:?}");
     }
 }

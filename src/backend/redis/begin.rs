@@ -20,12 +20,10 @@ use super::{
     topology::on_server,
 };
 use crate::{
-    backend::{
-        BackendError, Begin, Begun, ErrorKind, Fence, Found, Reason, Tag, Validity, Watch, Written, written::StoreClock,
-    },
+    backend::{BackendError, Begin, Begun, ErrorKind, Fence, Found, Reason, Tag, Watch, Written, written::StoreClock},
     key::Key,
     protocol::{
-        records::{Guess, Reply, Step, Verdict, judge_record},
+        records::{Effect, Guess, Reply, Step, Verdict, judge_record},
         time,
     },
 };
@@ -63,7 +61,7 @@ pub(super) struct Answer {
 pub(super) struct ReadRecord {
     found: Found,
     /// The effect of the writes to its key.
-    of_key: Validity,
+    of_key: Effect,
     size: usize,
     sent: Instant,
 }
@@ -104,12 +102,12 @@ impl Client {
                 // Purges can only lower a verdict, and on a cluster they take a round trip.
                 let at_best = judge_record(&mut record.info(), &[of_key], Some(&begin));
                 let of_tags = if self.is_purged(&record.tags) {
-                    Validity::Removed
+                    Effect::Removed
                 } else if at_best == Verdict::Kept && reply != Reply::Lead {
-                    Validity::Current
+                    Effect::Untouched
                 } else {
                     match self.purges.judge(key, &record, arrived).await {
-                        Ok(validity) => validity,
+                        Ok(validity) => validity.into(),
                         Err(failure) => return Err(self.fail(key, &begin, has_led, failure).await),
                     }
                 };
@@ -315,7 +313,7 @@ fn read_record(key: &Key, fence: Fence, mut seen: Value, record: Value, sent: In
     let of_key = match seen.as_sequence()? {
         [_, _, _, now, history @ ..] => expiry_in(history, fence, number(now, 0).ok()?),
         _ if record::is_expired(&bytes) => return None,
-        _ => Validity::Current,
+        _ => Effect::Untouched,
     };
     let found = record::decode_even_expired(bytes)?.of(key).filter(|found| found.fence == fence)?;
     let age = found.lifetimes.keep.checked_sub(left)?;

@@ -18,11 +18,11 @@ use super::{
 };
 use crate::{
     backend::{
-        BackendError, Begin, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed, Tag, Tags,
-        Validity, Write, WriteKind, WriteNumber, write_log::AcknowledgedWrite,
+        BackendError, Begin, Fence, Found, Owner, ProcessState, PurgeNumber, Reason, Record, Renewed, Tag, Tags, Write,
+        WriteKind, WriteNumber, write_log::AcknowledgedWrite,
     },
     key::Key,
-    protocol::records::{Verdict, judge_record},
+    protocol::records::{Effect, Verdict, judge_record},
 };
 
 /// The state that all clones of a handle share.
@@ -55,7 +55,7 @@ impl Client {
     /// Returns the likely verdict on a record, without asking Redis.
     pub(super) fn judge_known(&self, known: &KnownRecord, begin: Option<&Begin>) -> Verdict {
         let is_purged = known.tags.as_ref().is_some_and(|tags| self.is_purged(tags));
-        judge_record(&mut known.info(), &[if is_purged { Validity::Removed } else { Validity::Current }], begin)
+        judge_record(&mut known.info(), &[if is_purged { Effect::Removed } else { Effect::Untouched }], begin)
     }
 
     /// Returns whether one script can have any keys together with the purge list.
@@ -116,12 +116,12 @@ impl Client {
     pub(super) async fn unless_removed(
         &self,
         key: &Key,
-        read: Option<(Found, Validity)>,
+        read: Option<(Found, Effect)>,
         arrived: Arrived,
     ) -> Result<Option<Found>, BackendError> {
         if let Some((mut found, of_key)) = read
             && let of_tags = self.purges.judge(key, &found, arrived).await?
-            && found.judge(&[of_key, of_tags], None) > Verdict::Removed
+            && found.judge(&[of_key, of_tags.into()], None) > Verdict::Removed
         {
             return Ok(Some(found));
         }

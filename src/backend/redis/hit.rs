@@ -17,9 +17,10 @@ use super::{
     topology::ServerRef,
 };
 use crate::{
-    backend::{BackendError, Fence, Found, Validity},
+    backend::{BackendError, Fence, Found},
     key::Key,
     monitor::time_round_trip,
+    protocol::records::Effect,
 };
 
 /// Returns the record of `key` and its server, if the record should still be fresh and the server answers in time.
@@ -63,7 +64,7 @@ async fn read(
         Some(found) if found.fence > known.fence => Box::pin(with_age(server, key, found, size)).await?,
         _ => None,
     };
-    let found = client.unless_removed(key, found.map(|found| (found, Validity::Current)), arrived).await?;
+    let found = client.unless_removed(key, found.map(|found| (found, Effect::Untouched)), arrived).await?;
 
     client.local.keep_near_copy(key, near_read, found.as_ref());
     Ok(found)

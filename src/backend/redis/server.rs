@@ -41,10 +41,10 @@ use super::{
 use crate::{
     backend::{
         Completed, ErrorKind, Fence, Found, Handover, Lifetimes, Owner, Reason, Record, Superseded, Uncacheable,
-        Validity, WriteKind,
+        WriteKind,
     },
     key::Key,
-    protocol::lease::HANDED_OVER,
+    protocol::{lease::HANDED_OVER, records::Effect},
     sync::lock,
 };
 
@@ -215,7 +215,7 @@ impl fmt::Debug for Server {
 /// Reads of a record without a script.
 impl Server {
     /// Returns the record, and the effect of the writes to its key.
-    pub(super) async fn get(&self, key: &Key) -> Result<Option<(Found, Validity)>, Failure> {
+    pub(super) async fn get(&self, key: &Key) -> Result<Option<(Found, Effect)>, Failure> {
         self.health.check_reads()?;
         let name = self.local.names.record(key);
         let connection = self.connection_for(key);
@@ -235,7 +235,7 @@ impl Server {
             let record = purges.record_in(reply, gaps);
             let (Value::Int(left @ 0..), Some(bytes)) = (left, body(record)) else {
                 let copy = if has_copy { Box::pin(self.copy_of_result(key)).await? } else { None };
-                return Ok(copy.map(|found| (found, Validity::Current)));
+                return Ok(copy.map(|found| (found, Effect::Untouched)));
             };
             let left = Duration::from_millis(left.unsigned_abs());
             let is_expired = record::is_expired(&bytes);
@@ -246,20 +246,20 @@ impl Server {
             let Some(age) = found.lifetimes.keep.checked_sub(left) else { continue };
             let was_written = is_expired || found.fence <= epoch;
             let of_key =
-                if was_written { Box::pin(self.effect_of_writes(key, found.fence)).await? } else { Validity::Current };
+                if was_written { Box::pin(self.effect_of_writes(key, found.fence)).await? } else { Effect::Untouched };
             return Ok(Some((Found { age, ..found }, of_key)));
         }
         Ok(None)
     }
 
     /// Returns whether the writes to a key have removed its record with this fence, or have only expired it.
-    async fn effect_of_writes(&self, key: &Key, fence: Fence) -> Result<Validity, Failure> {
+    async fn effect_of_writes(&self, key: &Key, fence: Fence) -> Result<Effect, Failure> {
         let mut read = redis::cmd("HMGET");
         read.arg(self.local.names.state(key.primary())).arg(&["v", "y", "h", "t", "e3", "e4"]);
         let [state, clock] = self.commands.reads([read, redis::cmd("TIME")]).await?;
         let (Value::Array(state), Ok((seconds, micros))) = (state, redis::from_redis_value_ref::<(u64, u64)>(&clock))
         else {
-            return Ok(Validity::Removed);
+            return Ok(Effect::Removed);
         };
         Ok(match <[Value; 6]>::try_from(state) {
             Ok([epoch, expired, removed, writes @ ..])
@@ -267,7 +267,7 @@ impl Server {
             {
                 expiry_in(&writes, fence, seconds.saturating_mul(1_000_000).saturating_add(micros))
             }
-            _ => Validity::Removed,
+            _ => Effect::Removed,
         })
     }
 

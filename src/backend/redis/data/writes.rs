@@ -4,8 +4,9 @@ use bytes::Bytes;
 use redis::Value;
 
 use crate::{
-    backend::{Fence, Validity},
+    backend::Fence,
     protocol::{
+        records::Effect,
         time::{Instant, Store},
         writes::{Expiry, History, WriteKind, Writes},
     },
@@ -48,11 +49,11 @@ fn history_in(fields: &[Value]) -> History {
 }
 
 /// Returns the expiry of the record with this fence, given the fields `t`, `e3` and `e4`. `now` is the time of the server in microseconds.
-pub(crate) fn expiry_in(fields: &[Value], fence: Fence, now: u64) -> Validity {
+pub(crate) fn expiry_in(fields: &[Value], fence: Fence, now: u64) -> Effect {
     let now = Instant::from_micros(now);
     // The time of a write can equal the greatest fence that it expires.
     let began = Instant::from_micros(fence.0 - 1);
     // If the state was evicted, the record may have expired as soon as it was stored.
     let expiry = history_in(fields).expiry(began, now).unwrap_or(Expiry { at: Instant::ZERO, keeps_stale: true });
-    Validity::Expired { expiry, now }
+    Effect::Expired(expiry, now)
 }
