@@ -47,12 +47,11 @@ async fn hundred_rules_cost_one_purge() {
 
     // Concurrent commands then count as one round trip, even if they are written separately.
     proxy.delay(Duration::from_millis(200));
-    for (method, uri, commands) in [("GET", "/list7/2", 2), ("PUT", "/items/1", 4), ("PUT", "/other", 4)] {
+    for (method, uri) in [("GET", "/list7/2"), ("PUT", "/items/1"), ("PUT", "/other")] {
         let before = (proxy.exchanges(), proxy.commands().len());
         send(&app, method, uri).await;
-        // The hit is a variant, which also reads its epoch. A write invalidates its own URI beside the purge,
-        // and reads the lags of near caches after each.
-        assert_eq!((proxy.exchanges() - before.0, proxy.commands().len() - before.1), (1, commands), "{method} {uri}");
+        // The hit is a variant, which also reads its epoch. A write is one script, and reads the lags of near caches.
+        assert_eq!((proxy.exchanges() - before.0, proxy.commands().len() - before.1), (1, 2), "{method} {uri}");
     }
     // The member with the score 0 is the summary of the list.
     assert_eq!(server.run::<usize>(&["ZCOUNT", &format!("sf2:{APP}:{{{APP}}}:q"), "(0", "+inf"]).await, 101);
