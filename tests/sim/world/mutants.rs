@@ -57,8 +57,8 @@ fn mutated() -> Result<BTreeMap<String, String>, String> {
     // Scripts cannot read the environment.
     let for_scripts = Edit {
         file: "src/backend/redis/script.rs".to_owned(),
-        old: "after].concat()".to_owned(),
-        new: r#"after].concat().replace("$MUTANT", &crate::MUTANT)"#.to_owned(),
+        old: "let source = with_field_names(source)".to_owned(),
+        new: r#"let source = with_field_names(&source.replace("$MUTANT", &crate::MUTANT))"#.to_owned(),
     };
 
     let mut files = BTreeMap::from([("src/lib.rs".to_owned(), repository::read("src/lib.rs") + READER)]);
