@@ -13,6 +13,7 @@ use axum::{
 use fakes::{
     forge::group_key,
     job::{Job, answers, assert_all, at_once, call, callers},
+    ladder,
 };
 use http_body_util::BodyExt;
 use support::{LONG, MS, PATIENCE};
@@ -542,6 +543,28 @@ async fn write_is_one_script() {
     assert!(costs((1, "EVALSHA ZRANGE"), &proxies, write).await.is_ok());
     assert_eq!(send(&app, "/list").await.unwrap().1, "run 3");
     assert_eq!(send(&app, "/edit").await.unwrap().1, "run 4");
+}
+
+/// Fails if the commands of a write or a hit grow with the rules, or if a write that no rule names costs more than one purge.
+#[tokio::test(start_paused = true)]
+async fn hundred_rules_cost_one_purge() {
+    let server = Server::start();
+    let proxies = [server.proxy()];
+    let rule = |rules: Invalidation, number| rules.route("/items/{id}", [&*format!("/list{number}/{{id}}")]);
+    let layer = ladder::layer(&proxies[0].connect().await, "cost", (0..100).fold(Invalidation::new(), rule));
+    let app = ladder::Site::default().behind(layer);
+    let send = |method, uri| {
+        let app = app.clone();
+        move || at_once(async move { ladder::send(&app, method, uri).await })
+    };
+    // Redis learns the scripts, and the replica the record.
+    for (method, uri) in [("PUT", "/items/1"), ("GET", "/list7/2"), ("GET", "/list7/2")] {
+        send(method, uri)().await.unwrap();
+    }
+
+    costs(KNOWN_VARIANT, &proxies, send("GET", "/list7/2")).await;
+    costs((1, "EVALSHA ZRANGE"), &proxies, send("PUT", "/items/1")).await;
+    costs((1, "EVALSHA ZRANGE"), &proxies, send("PUT", "/other")).await;
 }
 
 /// Fails if the body of a new record is read twice, or if it does not expire on time.
