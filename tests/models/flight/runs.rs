@@ -130,6 +130,10 @@ pub(super) const INVALIDATED_UNCACHED: Setup = Setup { lifetimes: NEVER, horizon
 pub(super) const SUPERSEDED: Setup =
     Setup { callers: &[(0, false), (1, false), (1, false)], punctual: true, horizon: 2, ..INVALIDATED };
 
+/// Two writes, and between them a second flight whose result is too large for a notice.
+const SUPERSEDED_TWICE: Setup =
+    Setup { callers: CALM.callers, inline: false, faults: &[(&[Fault::Invalidate], 2)], horizon: 1, ..SUPERSEDED };
+
 /// A stream, a follower with two callers, and a write.
 pub(super) const STREAMED: Setup =
     Setup { callers: &[(0, false), (1, false), (1, false)], streams: true, ..INVALIDATED_UNCACHED };
@@ -213,6 +217,7 @@ configurations! {
     invalidated_failing: Setup { outcomes: &[WorkOutcome::Value, ERROR], past: Past::Failures(3), ..INVALIDATED_UNCACHED } => [Poisoned];
     superseded: SUPERSEDED => [Rejoined HandedOver];
     superseded_big_records: Setup { inline: false, ..SUPERSEDED } => [Rejoined HandedOver];
+    superseded_twice: SUPERSEDED_TWICE => [Rejoined HandedOver];
     streamed: STREAMED => [TookAnnouncement TookOffer Rejoined];
     streamed_without_result: Setup { callers: PAIR, outcomes: &[WorkOutcome::Declined], ..STREAMED } => [TookOffer LeftTable];
     leaving: LEAVING => [Evicted Outlived TakenOver];
