@@ -1,7 +1,7 @@
 //! Fresh records in the memory of this process.
 
 use std::{
-    any::Any,
+    any::{Any, TypeId},
     fmt,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -17,7 +17,7 @@ use super::{Fence, FreshTime};
 pub(super) struct KeptPayload {
     bytes: Bytes,
     /// Decoded by the first hit, so that later ones only clone the value.
-    value: OnceLock<Box<dyn Any + Send + Sync>>,
+    value: OnceLock<(TypeId, Box<dyn Any + Send + Sync>)>,
 }
 
 impl KeptPayload {
@@ -44,15 +44,19 @@ pub struct AtHand {
 }
 
 impl AtHand {
-    /// Returns the value of the record. `decode` is called once for all hits.
-    pub(crate) fn value<T: Any + Clone + Send + Sync>(&self, decode: impl FnOnce(Bytes) -> Option<T>) -> Option<T> {
+    /// Returns the value of the record. `decode` is called once for all hits with the first `value_type`.
+    pub(crate) fn value<T: Any + Clone + Send + Sync>(
+        &self,
+        value_type: TypeId,
+        decode: impl FnOnce(Bytes) -> Option<T>,
+    ) -> Option<T> {
         let kept = &self.payload;
-        if let Some(value) = kept.value.get() {
-            // Groups of different types can have the same name.
-            return value.downcast_ref().cloned().or_else(|| decode(kept.bytes.clone()));
+        // Groups of different types can have the same name.
+        if let Some((_, value)) = kept.value.get().filter(|(decoded_as, _)| *decoded_as == value_type) {
+            return value.downcast_ref().cloned();
         }
         let value = decode(kept.bytes.clone())?;
-        let _ = kept.value.set(Box::new(value.clone()));
+        kept.value.get_or_init(|| (value_type, Box::new(value.clone())));
         Some(value)
     }
 }

@@ -52,8 +52,11 @@ pub struct ProcessState {
     #[cfg(feature = "admin")]
     pub(crate) fleet: Arc<Fleet>,
     /// The state of the modules above this one, whose types it cannot name.
-    modules: Arc<Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>>,
+    modules: Arc<Mutex<Modules>>,
 }
+
+/// Each state by its own type, and by the type of the values in it.
+type Modules = HashMap<[TypeId; 2], Arc<dyn Any + Send + Sync>>;
 
 // Public types that contain this one are unwind safe. All that changes is behind a lock or atomic.
 impl UnwindSafe for ProcessState {}
@@ -90,16 +93,24 @@ impl Default for ProcessState {
 impl ProcessState {
     /// Returns the state of a module, and creates it on first use.
     ///
-    /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`. Only tables that are generic over the type of
-    /// a value have entries of their own.
+    /// Each module has one struct: `EngineState`, `LayersState` and `ProcessLocks`.
     pub(crate) fn get<S: Any + Send + Sync + Default>(&self) -> Arc<S> {
         self.get_or_else(S::default)
     }
 
     /// The same for a state without a default.
     pub(crate) fn get_or_else<S: Any + Send + Sync>(&self, new: impl FnOnce() -> S) -> Arc<S> {
+        self.entry(TypeId::of::<()>(), new)
+    }
+
+    /// Returns a table of which each type of value has its own.
+    pub(crate) fn get_for<S: Any + Send + Sync + Default>(&self, value_type: TypeId) -> Arc<S> {
+        self.entry(value_type, S::default)
+    }
+
+    fn entry<S: Any + Send + Sync>(&self, value_type: TypeId, new: impl FnOnce() -> S) -> Arc<S> {
         let mut modules = lock(&self.modules);
-        let any = modules.entry(TypeId::of::<S>()).or_insert_with(|| Arc::new(new()));
+        let any = modules.entry([TypeId::of::<S>(), value_type]).or_insert_with(|| Arc::new(new()));
         Arc::clone(any).downcast().expect("the value of a type id has that type")
     }
 

@@ -3,10 +3,13 @@
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
+    mem,
+    pin::Pin,
+    task::Poll,
     time::Duration,
 };
 
-use tokio::{runtime::Handle, task::yield_now};
+use tokio::{runtime::Handle, sync::oneshot, task::yield_now};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{changes::Changed, operations::Engine};
@@ -40,6 +43,8 @@ struct RunningCommit<'a, T: Clone + Send + Sync + 'static> {
     commit: Option<Commit>,
     /// Whether a nested write has committed. A drop during its wait must not leave these keys with the mere expiry of an unknown outcome.
     has_committed: bool,
+    /// The backends for which nested writes have stopped waiting.
+    timed_out: Vec<ProcessState>,
     /// For a drop on a thread without a runtime.
     runtime: Option<Handle>,
     _attached: TaskTrackerToken,
@@ -51,11 +56,106 @@ impl Commit {
     }
 }
 
+impl<T: Clone + Send + Sync + 'static> Engine<T> {
+    /// Announces a write. From now on, dropping the result leaves its outcome unknown.
+    pub(crate) fn commit(&self, commit: Commit) -> AnnouncedCommit<'_> {
+        let attached = self.attach_write();
+        let commit = (commit.changed.len() > 0).then_some(commit);
+        if let Some(Commit { changed, max_work, .. }) = &commit {
+            // Any layer or group can have results with a tag.
+            self.note_write(changed.keys.first().map(|key| key.implied_tags().family), *max_work);
+        }
+        AnnouncedCommit(Box::new(RunningCommit {
+            engine: self,
+            commit,
+            has_committed: false,
+            timed_out: Vec::new(),
+            runtime: Handle::try_current().ok(),
+            _attached: attached,
+        }))
+    }
+}
+
+/// A write that has yet to run. It hides the engine, which an application would otherwise compile again.
+pub(crate) struct AnnouncedCommit<'a>(Box<dyn Steps<'a> + 'a>);
+
+/// What happens around the future of a write.
+trait Steps<'a>: Send + Sync {
+    /// Sends the first invalidation, which ends early if the result is dropped.
+    fn start(&mut self) -> Option<oneshot::Receiver<()>>;
+
+    /// Polls the write, and learns what has become of the writes within it.
+    fn poll_within(&mut self, poll: &mut dyn FnMut());
+
+    fn end(self: Box<Self>, is_ok: bool) -> Pin<Box<dyn Future<Output = ()> + Send + Sync + 'a>>;
+}
+
+impl<'a> AnnouncedCommit<'a> {
+    /// Runs the write with the guarantees of [`Group::write`](crate::Group::write).
+    pub(crate) fn run<Fut, R, E>(self, future: Fut) -> impl Future<Output = Result<R, E>> + use<'a, Fut, R, E>
+    where
+        Fut: Future<Output = Result<R, E>>,
+    {
+        // Otherwise each level of nesting would double the size of the future.
+        let mut future = Box::pin(future);
+        let Self(mut steps) = self;
+        async move {
+            let first_invalidation = steps.start();
+            // Lets that invalidation leave, even if the commit blocks this thread.
+            yield_now().await;
+
+            let running = &mut *steps;
+            let result = poll_fn(move |cx| {
+                let mut polled = Poll::Pending;
+                running.poll_within(&mut || polled = future.as_mut().poll(cx));
+                polled
+            })
+            .await;
+            drop(first_invalidation);
+            steps.end(result.is_ok()).await;
+            result
+        }
+    }
+}
+
+impl<'a, T: Clone + Send + Sync + 'static> Steps<'a> for RunningCommit<'a, T> {
+    fn start(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.runtime = Some(Handle::current());
+        let Commit { changed, kind, .. } = self.commit.as_ref()?;
+        Some(self.engine.expect_commit(changed, self.engine.kind_in_doubt(*kind)))
+    }
+
+    fn poll_within(&mut self, poll: &mut dyn FnMut()) {
+        let poll = || {
+            poll();
+            self.timed_out = TIMED_OUT.with(RefCell::take);
+            self.has_committed |= HAS_COMMITTED.with(Cell::get);
+        };
+        HAS_COMMITTED.sync_scope(Cell::new(false), || TIMED_OUT.sync_scope(RefCell::default(), poll));
+        if self.has_committed {
+            report_commit();
+        }
+    }
+
+    fn end(mut self: Box<Self>, is_ok: bool) -> Pin<Box<dyn Future<Output = ()> + Send + Sync + 'a>> {
+        Box::pin(async move {
+            let (state, mut timed_out) = (self.engine.process_state(), mem::take(&mut self.timed_out));
+            if self.invalidate(is_ok, &mut timed_out).await && !state.near_wait.remaining().is_zero() {
+                if is_ok {
+                    report_commit();
+                }
+                state.wait_for_near_caches().await;
+            }
+            let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
+        })
+    }
+}
+
 impl<T: Clone + Send + Sync + 'static> RunningCommit<'_, T> {
     /// Invalidates after the result of the write. It does not wait for a backend on which a nested write has just `timed_out`.
     ///
     /// Returns whether it has sent invalidations.
-    async fn end(mut self, is_ok: bool, timed_out: &mut Vec<ProcessState>) -> bool {
+    async fn invalidate(mut self, is_ok: bool, timed_out: &mut Vec<ProcessState>) -> bool {
         let Some(commit) = self.commit.take() else { return false };
         let engine = self.engine;
         let has_budget = !timed_out.iter().any(|state| state.is(engine.process_state()));
@@ -106,61 +206,4 @@ impl<T: Clone + Send + Sync + 'static> Drop for RunningCommit<'_, T> {
 /// Tells the enclosing write, if there is one, that the database has committed.
 fn report_commit() {
     let _ = HAS_COMMITTED.try_with(|enclosing| enclosing.set(true));
-}
-
-impl<T: Clone + Send + Sync + 'static> Engine<T> {
-    /// Runs a write with the guarantees of [`Group::write`](crate::Group::write).
-    pub(crate) fn commit<Fut, R, E>(&self, commit: Commit, future: Fut) -> impl Future<Output = Result<R, E>>
-    where
-        Fut: Future<Output = Result<R, E>>,
-    {
-        let mut open = RunningCommit {
-            engine: self,
-            commit: (commit.changed.len() > 0).then_some(commit),
-            has_committed: false,
-            runtime: Handle::try_current().ok(),
-            _attached: self.attach_write(),
-        };
-        if let Some(Commit { changed, max_work, .. }) = &open.commit {
-            // Any layer or group can have results with a tag.
-            self.note_write(changed.keys.first().map(|key| key.implied_tags().family), *max_work);
-        }
-        // Otherwise each level of nesting would double the size of the future.
-        let mut future = Box::pin(future);
-
-        async move {
-            open.runtime = Some(Handle::current());
-            let start = |commit: &Commit| self.expect_commit(&commit.changed, self.kind_in_doubt(commit.kind));
-            let first_invalidation = open.commit.as_ref().map(start);
-            // Lets that invalidation leave, even if the commit blocks this thread.
-            yield_now().await;
-
-            let has_committed = &mut open.has_committed;
-            let (result, mut timed_out) = poll_fn(move |cx| {
-                let poll = || {
-                    let polled = future.as_mut().poll(cx).map(|result| (result, TIMED_OUT.with(RefCell::take)));
-                    *has_committed |= HAS_COMMITTED.with(Cell::get);
-                    polled
-                };
-                let polled =
-                    HAS_COMMITTED.sync_scope(Cell::new(false), || TIMED_OUT.sync_scope(RefCell::default(), poll));
-                if *has_committed {
-                    report_commit();
-                }
-                polled
-            })
-            .await;
-            drop(first_invalidation);
-
-            let state = self.process_state();
-            if open.end(result.is_ok(), &mut timed_out).await && !state.near_wait.remaining().is_zero() {
-                if result.is_ok() {
-                    report_commit();
-                }
-                state.wait_for_near_caches().await;
-            }
-            let _ = TIMED_OUT.try_with(|enclosing| enclosing.borrow_mut().extend(timed_out));
-            result
-        }
-    }
 }

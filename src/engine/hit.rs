@@ -4,6 +4,7 @@
 //! acknowledged after the read was sent. Such callers share the next read, which a task sends.
 
 use std::{
+    any::TypeId,
     collections::{HashMap, hash_map::Entry},
     future::poll_fn,
     mem,
@@ -39,6 +40,7 @@ const SHARDS: usize = 16;
 
 /// Finds the fresh values of one layer or group.
 pub(super) struct HitReader<T> {
+    pub(super) value_type: TypeId,
     backend: AnyBackend,
     codec: Arc<dyn Codec<T>>,
     flights: Arc<Table<T>>,
@@ -75,11 +77,17 @@ struct OwnRead {
 }
 
 impl<T: Clone + Send + Sync + 'static> HitReader<T> {
-    pub(super) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, set_fresh_time: Option<SetFreshTime<T>>) -> Self {
+    pub(super) fn new(
+        value_type: TypeId,
+        backend: AnyBackend,
+        codec: Arc<dyn Codec<T>>,
+        set_fresh_time: Option<SetFreshTime<T>>,
+    ) -> Self {
         let state = backend.process_state();
         let ledger = Arc::clone(&state.ledger);
         let has_lag = !state.near_wait.own.is_zero();
-        Self { flights: state.get(), reads: state.get(), ledger, has_lag, backend, codec, set_fresh_time }
+        let (flights, reads) = (state.get_for(value_type), state.get_for(value_type));
+        Self { value_type, flights, reads, ledger, has_lag, backend, codec, set_fresh_time }
     }
 
     pub(super) fn local(&self, key: &Key) -> Option<(Hit<T>, Option<Instant>)> {
@@ -97,7 +105,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
             return None;
         }
 
-        let mut value = found.value(|payload| self.codec.decode(payload).ok())?;
+        let mut value = found.value(self.value_type, |payload| self.codec.decode(payload).ok())?;
         self.set_fresh_time.inspect(|set| set(&mut value, found.fresh));
         Some((
             Hit { value, age: found.age, fence: found.fence, derived_ttl: found.fresh.derived(found.age) },
@@ -124,7 +132,7 @@ impl<T: Clone + Send + Sync + 'static> HitReader<T> {
                 drop(caller);
                 self.decode(read)
             }
-            // The task is gone if its runtime was shut down, or a `Clone` panicked.
+            // The task is gone if its runtime was shut down.
             Err(next_read) => next_read.await.unwrap_or(Read::Skipped),
         }
     }

@@ -84,7 +84,7 @@ impl InlineDriver {
         let Some(mut driver) = state.driver.take_if(|_| is_woken) else { return };
         drop(state);
 
-        // The panic of a codec or a `Clone` is caught, as a task would.
+        // The panic of a codec is caught, as a task would.
         let waker = Waker::from(Arc::clone(self));
         let poll = || driver.as_mut().poll(&mut Context::from_waker(&waker));
         let is_pending = catch_unwind(AssertUnwindSafe(poll)).is_ok_and(|polled| polled.is_pending());

@@ -5,6 +5,7 @@
 #[expect(clippy::disallowed_methods, reason = "measures the wait for a permit")]
 mod admission;
 mod answer;
+mod any_value;
 #[expect(clippy::disallowed_methods, reason = "notes the start of a query")]
 mod batch;
 mod budget;
@@ -77,11 +78,12 @@ mod window;
 pub(crate) use self::retries::{is_retried, purge};
 pub(crate) use self::{
     answer::{Announce, Announcement, Answer, Hit, Read, Served, SharedError, Start, StoredValue, Work, WorkResult},
+    any_value::AnyValue,
     batch::{BatchTicket, NotLoaded, Query, QueryStart, resume},
     budget::{Budget, Reservation},
     call::{Call, CallKind},
     changes::Changed,
-    commit::Commit,
+    commit::{AnnouncedCommit, Commit},
     in_caller::{LOOK, STALLED},
     jitter::Jitter,
     limiter::Limiter,

@@ -1,6 +1,7 @@
 //! [`Engine`]: coalesces work by key, and reads and writes stored values.
 
 use std::{
+    any::TypeId,
     fmt,
     future::poll_fn,
     slice,
@@ -107,14 +108,19 @@ impl<T> fmt::Debug for Engine<T> {
 impl<T: Clone + Send + Sync + 'static> Engine<T> {
     /// Returns the engine of a layer or group. Engines on clones of one backend handle share their flights.
     pub(crate) fn new(backend: AnyBackend, codec: Arc<dyn Codec<T>>, name: &str) -> Self {
+        Self::for_type(TypeId::of::<T>(), backend, codec, name)
+    }
+
+    /// The same if `T` hides the type of the values. Only engines with the same `value_type` share anything that is decoded.
+    pub(crate) fn for_type(value_type: TypeId, backend: AnyBackend, codec: Arc<dyn Codec<T>>, name: &str) -> Self {
         let state = backend.process_state();
-        let table = state.get();
+        let table = state.get_for(value_type);
         let monitor = Monitor::new(name);
         #[cfg(feature = "admin")]
         state.process.add(&monitor, &table);
 
         Self {
-            reader: Arc::new(HitReader::new(backend.clone(), Arc::clone(&codec), None)),
+            reader: Arc::new(HitReader::new(value_type, backend.clone(), Arc::clone(&codec), None)),
             table,
             unfinished: state.unfinished.clone(),
             ledger: Arc::clone(&state.ledger),
@@ -146,7 +152,8 @@ impl<T: Clone + Send + Sync + 'static> Engine<T> {
 
     /// Sets the function that applies to each hit, and to each value that a flight answers with.
     pub(crate) fn with_fresh_time(self, set: SetFreshTime<T>) -> Self {
-        Self { reader: Arc::new(HitReader::new(self.backend.clone(), Arc::clone(&self.codec), Some(set))), ..self }
+        let reader = HitReader::new(self.reader.value_type, self.backend.clone(), Arc::clone(&self.codec), Some(set));
+        Self { reader: Arc::new(reader), ..self }
     }
 
     /// Replaces the limiter of the layer or group with this name.

@@ -15,5 +15,5 @@ pub(crate) async fn yield_to_shutdown() {
 /// Panics in a caller that has neither a value nor an error.
 pub(crate) async fn work_is_gone() -> ! {
     yield_to_shutdown().await;
-    panic!("the task of this work is gone: its tokio runtime was shut down, or a `Clone` panicked")
+    panic!("the task of this work is gone: its tokio runtime was shut down, or a codec panicked")
 }

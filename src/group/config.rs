@@ -2,14 +2,15 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
     backend::WriteKind,
-    engine::{Call, CallKind, Jitter, Limiter, Options, Rollout, WorkResult},
+    engine::{AnyValue, Call, CallKind, Jitter, Limiter, Options, Rollout, WorkResult},
 };
 
 /// Returns the TTL of a value, or `None` for the default.
-type TtlBy<T> = dyn Fn(&T) -> Option<Duration> + Send + Sync;
+type TtlBy = dyn Fn(&AnyValue) -> Option<Duration> + Send + Sync;
 
 /// The configuration of a group.
-pub(super) struct Config<T> {
+#[derive(Clone)]
+pub(super) struct Config {
     pub(super) name: Vec<u8>,
     pub(super) version: u32,
     /// The other versions that a write invalidates.
@@ -18,9 +19,9 @@ pub(super) struct Config<T> {
     pub(super) ttl_jitter: Jitter,
     pub(super) stale_while_revalidate: Duration,
     pub(super) stale_if_error: Duration,
-    pub(super) ttl_by: Arc<TtlBy<T>>,
+    pub(super) ttl_by: Arc<TtlBy>,
     /// Asked after `ttl_by`.
-    pub(super) negative_ttl: Arc<TtlBy<T>>,
+    pub(super) negative_ttl: Arc<TtlBy>,
     pub(super) options: Options,
     /// Whether `invalidate` and `purge_tags` delete values or only end their TTL.
     pub(super) write_kind: WriteKind,
@@ -29,21 +30,7 @@ pub(super) struct Config<T> {
     pub(super) rollout: Rollout,
 }
 
-impl<T> Clone for Config<T> {
-    fn clone(&self) -> Self {
-        Self {
-            name: self.name.clone(),
-            also_invalidates: Arc::clone(&self.also_invalidates),
-            ttl_by: Arc::clone(&self.ttl_by),
-            negative_ttl: Arc::clone(&self.negative_ttl),
-            limiter: self.limiter.clone(),
-            rollout: self.rollout.clone(),
-            ..*self
-        }
-    }
-}
-
-impl<T> fmt::Debug for Config<T> {
+impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config")
             .field("name", &String::from_utf8_lossy(&self.name))
@@ -60,7 +47,7 @@ impl<T> fmt::Debug for Config<T> {
     }
 }
 
-impl<T> Config<T> {
+impl Config {
     pub(super) fn new(name: &[u8]) -> Self {
         Self {
             name: name.to_vec(),
@@ -90,19 +77,19 @@ impl<T> Config<T> {
     }
 
     /// Returns how long a value is fresh, and how long it is stale after that.
-    pub(super) fn lifetimes(&self, value: &T) -> (Duration, Duration) {
+    pub(super) fn lifetimes(&self, value: &AnyValue) -> (Duration, Duration) {
         match self.own_ttl(value) {
             Some(ttl) => (ttl, Duration::ZERO),
             None => (self.ttl, self.stale_while_revalidate),
         }
     }
 
-    fn own_ttl(&self, value: &T) -> Option<Duration> {
+    fn own_ttl(&self, value: &AnyValue) -> Option<Duration> {
         (self.ttl_by)(value).or_else(|| (self.negative_ttl)(value))
     }
 
     /// Returns for how long after its TTL a value replaces an error.
-    pub(super) fn error_window(&self, value: &T) -> Duration {
+    pub(super) fn error_window(&self, value: &AnyValue) -> Duration {
         if self.stale_if_error.is_zero() || self.own_ttl(value).is_some() {
             Duration::ZERO
         } else {
@@ -111,12 +98,12 @@ impl<T> Config<T> {
     }
 
     /// Returns whether the value says that the item does not exist, and is not cached.
-    pub(super) fn is_uncached_absence(&self, value: &T) -> bool {
+    pub(super) fn is_uncached_absence(&self, value: &AnyValue) -> bool {
         (self.negative_ttl)(value) == Some(Duration::ZERO) && (self.ttl_by)(value).is_none()
     }
 
     /// Returns the result of work that returned `value`.
-    pub(super) fn result(&self, value: T, kind: CallKind) -> WorkResult<T> {
+    pub(super) fn result(&self, value: AnyValue, kind: CallKind) -> WorkResult<AnyValue> {
         let (fresh, stale) = self.lifetimes(&value);
         let keep = if kind.is_strict() { Duration::ZERO } else { self.error_window(&value).saturating_sub(stale) };
         if [fresh, stale, keep] == [Duration::ZERO; 3] {

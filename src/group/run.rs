@@ -1,33 +1,25 @@
-//! [`Group`], and the path that all its calls take.
+//! [`Group`], which only converts between the types of the application and those of the [erased](erased) group.
 
 mod borrowed;
 mod commit;
 mod departures;
+mod erased;
 mod job;
 mod many;
 mod parked;
 mod work;
 mod write;
 
-use std::{borrow::Cow, convert::Infallible, fmt, ops::ControlFlow, panic::resume_unwind, sync::Arc, time::Duration};
+use std::{any::TypeId, borrow::Cow, convert::Infallible, fmt, sync::Arc};
 
 use thiserror::Error;
-use tokio::time::Instant;
 
-use super::{
-    config::Config,
-    key::GroupKey,
-    key_type::{AnyKey, KeyOf},
-    unshared::Unshared,
-};
+pub(super) use self::erased::ErasedGroup;
+use self::erased::{CallError, Run};
+use super::key_type::{AnyKey, KeyOf};
 use crate::{
     backend::{BackendError, Tag},
-    engine::{
-        Answer, BatchTicket, CallKind, Engine, LedKeys, NotLoaded, Read, Shared, SharedError, Source, Start,
-        StoredValue, Uncoordinated, UsedTags, Work, WorkResult, limit_own_ttl, with_permit_in_task, work_is_gone,
-    },
-    key::{Key, KeyBuilder},
-    monitor::{MonitoredRequest, RequestOutcome},
+    engine::{AnyValue, CallKind, Shared, Uncoordinated},
 };
 
 /// Coalesces concurrent calls with the same key into one execution, across all replicas.
@@ -53,86 +45,22 @@ use crate::{
 #[doc(alias = "dedup")]
 #[doc(alias = "stampede")]
 pub struct Group<T, K = AnyKey> {
-    pub(super) engine: Engine<T>,
-    pub(super) config: Arc<Config<T>>,
+    pub(super) erased: Arc<ErasedGroup>,
     pub(super) key_tags: Option<Arc<KeyTags<T, K>>>,
 }
 
 /// Returns the further tags of a value that depend on its key.
 type KeyTags<T, K> = dyn Fn(&K, &T) -> Vec<Tag> + Send + Sync;
 
-/// The method through which a call came, with what it does about errors.
-enum Run<E> {
-    Plain,
-    Strict,
-    /// The work only waits for a batch or for borrowed work, and `cause` tells what its error means.
-    Apart {
-        kind: CallKind,
-        cause: fn(&E) -> NotLoaded,
-    },
-    SharingErrors {
-        erase: fn(&E) -> SharedError,
-        restore: fn(SharedError) -> Option<E>,
-    },
-}
-
-impl<E> Clone for Run<E> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<E> Copy for Run<E> {}
-
-impl<E> Run<E> {
-    fn kind(self) -> CallKind {
-        match self {
-            Self::Plain => CallKind::Plain,
-            Self::Strict => CallKind::Job,
-            Self::Apart { kind, .. } => kind,
-            Self::SharingErrors { .. } => CallKind::SharingErrors,
-        }
-    }
-
-    fn cause(self, error: &E) -> NotLoaded {
-        if let Self::Apart { cause, .. } = self { cause(error) } else { NotLoaded::Failed }
-    }
-
-    /// Returns what the flight learns about an error of the work.
-    fn failure<T>(self, error: &E) -> WorkResult<T> {
-        match self {
-            Self::SharingErrors { erase, .. } => WorkResult::Error(erase(error)),
-            _ => WorkResult::Failed(None),
-        }
-    }
-
-    /// Returns the error of another caller's work, if this caller takes it.
-    fn shared_error(self, error: SharedError) -> Option<E> {
-        if let Self::SharingErrors { restore, .. } = self { restore(error) } else { None }
-    }
-}
-
-/// Breaks with the result of a call, or with `None` if its own work has failed. Continues with work that has to run without a flight.
-type Conclusion<T, E> = ControlFlow<Option<Result<Shared<T>, StrictError<E>>>, (Work<T>, Uncoordinated)>;
-
-/// A call that needs a flight.
-struct Miss<T> {
-    read: Read<T>,
-    /// The duration of the read.
-    waited: Duration,
-    monitored: MonitoredRequest,
-    is_retry: bool,
-}
-
 impl<T, K> Clone for Group<T, K> {
     fn clone(&self) -> Self {
-        Self { engine: self.engine.clone(), config: Arc::clone(&self.config), key_tags: self.key_tags.clone() }
+        Self { erased: Arc::clone(&self.erased), key_tags: self.key_tags.clone() }
     }
 }
 
 impl<T, K> fmt::Debug for Group<T, K> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("Group").field("config", &self.erased.config).finish_non_exhaustive()
     }
 }
 
@@ -170,7 +98,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        self.run_with_source(key, work).await.map(|shared| shared.value)
+        let result = self.call(key, work, CallError::own, CallKind::Plain.into()).await;
+        Ok(result.map_err(CallError::into_own)?.value)
     }
 
     /// Like [`run`](Self::run), but also reports where the value came from.
@@ -192,9 +121,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + 'static,
     {
-        let (group, key) = (self.for_key(&key), self.key(key));
-        let shared = group.call(key, || async { work().await }, Run::Plain).await;
-        shared.inspect(|shared| group.note_use(&shared.value)).map_err(error_of_work)
+        self.call(key, work, CallError::own, CallKind::Plain.into()).await.map_err(CallError::into_own)
     }
 
     /// Like [`run`](Self::run), but callers waiting in this process also receive the work's error.
@@ -237,144 +164,32 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         Fut: Future<Output = Result<T, E>> + Send + 'static,
         E: Send + Sync + 'static,
     {
-        let kind = Run::SharingErrors {
-            erase: |error: &Arc<E>| Arc::clone(error) as _,
-            restore: |error| error.downcast().ok(),
-        };
-        let (group, key) = (self.for_key(&key), self.key(key));
-        let shared = group.call(key, || async { work().await.map_err(Arc::new) }, kind).await;
-        shared.map(|shared| shared.value).inspect(|value| group.note_use(value)).map_err(error_of_work)
+        let run = Run { kind: CallKind::SharingErrors, shared_errors: Some(TypeId::of::<E>()) };
+        let result = self.call(key, work, |error| CallError::Shared(Arc::new(error)), run).await;
+        Ok(result.map_err(CallError::into_shared)?.value)
     }
 
-    /// Returns a hit, or the result of a flight. `work` is called within the driver of the flight, hence must not panic.
-    async fn call<F, Fut, E>(&self, key: Key, work: F, run: Run<E>) -> Result<Shared<T>, StrictError<E>>
+    /// Returns a hit, or the result of a flight. A hit in this process allocates nothing for the work.
+    async fn call<F, Fut, E>(
+        &self,
+        key: impl KeyOf<K>,
+        work: F,
+        erase: fn(E) -> CallError,
+        run: Run,
+    ) -> Result<Shared<T>, CallError>
     where
         F: FnOnce() -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, E>> + Send + 'static,
-        E: Send + 'static,
+        E: 'static,
     {
-        let kind = run.kind();
-        // A job runs once in any mode.
-        if let CallKind::Plain | CallKind::SharingErrors = kind
-            && let Some(unshared) = self.unshared()
-        {
-            return Box::pin(async move { unshared.run(&key, work()).await }).await.map_err(StrictError::Work);
-        }
-        if let Some(hit) = self.local_hit(&key, kind) {
-            return Ok(hit);
-        }
-
-        let miss = match self.read(&key, kind).await {
-            ControlFlow::Break(hit) => return Ok(hit),
-            ControlFlow::Continue(miss) => miss,
-        };
-        self.coalesce(key, miss, |_| work(), run, None).await
-    }
-
-    /// Returns the value in the memory of this process. A job asks the store in any case.
-    fn local_hit(&self, key: &Key, kind: CallKind) -> Option<Shared<T>> {
-        if kind.is_strict() {
-            return None;
-        }
-        let (hit, now) = self.engine.local_hit(key)?;
-        self.engine.monitor().local_hit(|| now.unwrap_or_else(Instant::now));
-        Some(hit.into_shared())
-    }
-
-    /// Reads the value without a flight if it should be fresh.
-    async fn read(&self, key: &Key, kind: CallKind) -> ControlFlow<Shared<T>, Miss<T>> {
-        let mut monitored = self.engine.monitor().request(|| "");
-        if kind.is_strict() || !self.engine.expects_hit(key) {
-            return ControlFlow::Continue(Miss {
-                read: Read::Skipped,
-                waited: Duration::ZERO,
-                monitored,
-                is_retry: false,
-            });
-        }
-
-        let arrived = Instant::now();
-        let read = self.engine.read_hit(key, self.config.options.wait_timeout).await;
-        match read {
-            Read::ExpiresSoon(ref hit) if kind != CallKind::Borrowed => limit_own_ttl(hit.derived_ttl),
-            Read::Fresh(hit) | Read::ExpiresSoon(hit) => {
-                monitored.set(|| RequestOutcome::Hit);
-                return ControlFlow::Break(hit.into_shared());
+        let (group, key) = (self.for_key(&key), self.erased.key(&key));
+        let shared = match group.local_hit(&key, run.kind) {
+            Some(hit) => hit,
+            None => {
+                group.call(key, Box::pin(async move { work().await.map(AnyValue::new).map_err(erase) }), run).await?
             }
-            Read::Missed(_) | Read::Skipped => {}
-        }
-        ControlFlow::Continue(Miss { read, waited: arrived.elapsed(), monitored, is_retry: false })
-    }
-
-    /// Joins or leads the flight of `key`.
-    async fn coalesce<F, Fut, E>(
-        &self,
-        key: Key,
-        mut miss: Miss<T>,
-        work: F,
-        run: Run<E>,
-        ticket: Option<BatchTicket>,
-    ) -> Result<Shared<T>, StrictError<E>>
-    where
-        F: FnOnce(&mut Start<T>) -> Fut + Send + 'static,
-        Fut: Future<Output = Result<T, E>> + Send + 'static,
-        E: Send + 'static,
-    {
-        let (work, mut own_failure) = self.flight_work(&key, work, run);
-        let mut call = self.config.call(run.kind(), miss.waited);
-        if !call.kind.is_strict() {
-            call.is_retry = miss.is_retry || call.options.hedges && LedKeys::current().is_in_hedge();
-            call.failed_elsewhere = (!self.config.stale_if_error.is_zero()).then(Arc::default);
-        }
-
-        let answer = match &call.failed_elsewhere {
-            None => self.engine.coalesce_after(miss.read, key, work, &call, ticket).await.0,
-            Some(failed) => tokio::select! {
-                biased;
-                (answer, _) = Box::pin(self.engine.coalesce_after(miss.read, key.clone(), work, &call, ticket)) => answer,
-                Shared { value, source } = Box::pin(self.stand_in_after(failed, &key)) => Answer::Value(value, source),
-            },
         };
-        match self.conclude(answer, run, &mut miss.monitored) {
-            ControlFlow::Break(Some(result)) => return result,
-            ControlFlow::Break(None) => {}
-            ControlFlow::Continue((work, reason)) => {
-                miss.monitored.set(|| Source::Uncoordinated(reason).into());
-                let result = with_permit_in_task(&call, || work(Start::without_flight())).await;
-                let result = result.map_err(StrictError::Refused)?;
-                if let WorkResult::Value { value, .. } | WorkResult::ForWaiters(value) = result {
-                    return Ok(Shared { value, source: Source::Uncoordinated(reason) });
-                }
-            }
-        }
-
-        let Ok(failure) = own_failure.try_recv() else { work_is_gone().await };
-        let result = failure.map(|stand_in| Arc::unwrap_or_clone(stand_in).into_shared());
-        miss.monitored.set(|| result.as_ref().map_or(RequestOutcome::Led, |shared| shared.source.into()));
-        result.map_err(StrictError::Work)
-    }
-
-    /// Turns the answer of the flight into the result of the call.
-    fn conclude<E>(&self, answer: Answer<T>, run: Run<E>, monitored: &mut MonitoredRequest) -> Conclusion<T, E> {
-        let (outcome, result) = match answer {
-            Answer::Value(value, source) => (source.into(), Ok(Shared { value, source })),
-            Answer::Refused(reason) => (RequestOutcome::Refused(reason.label()), Err(StrictError::Refused(reason))),
-            Answer::NotShared => return ControlFlow::Break(None),
-            Answer::Uncoordinated(work, reason, Some(error)) => {
-                if let Some(stand_in) = error.downcast_ref::<StoredValue<T>>().filter(|it| self.replaces_error(it)) {
-                    (stand_in.source().into(), Ok(stand_in.clone().into_shared()))
-                } else if let Some(error) = run.shared_error(error) {
-                    (RequestOutcome::Joined, Err(StrictError::Work(error)))
-                } else {
-                    return ControlFlow::Continue((work, reason));
-                }
-            }
-            Answer::Uncoordinated(work, reason, None) => return ControlFlow::Continue((work, reason)),
-            Answer::Panicked(panic) => resume_unwind(panic),
-            Answer::Running(_) | Answer::Announced(..) => unreachable!("the work of a group announces nothing"),
-        };
-        monitored.set(|| outcome);
-        ControlFlow::Break(Some(result))
+        Ok(group.deliver(shared))
     }
 
     /// Returns the cached value for `key`, fresh or stale, without running any work.
@@ -387,47 +202,15 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// Cancel safe.
     pub async fn get(&self, key: impl KeyOf<K>) -> Result<Option<Shared<T>>, BackendError> {
-        if self.unshared().is_some() {
-            return Ok(None);
-        }
-        let (group, key) = (self.for_key(&key), self.key(key));
-        Ok(group.engine.get(&key).await?.inspect(|shared| group.note_use(&shared.value)))
-    }
-
-    /// Lets the layer around a handler check that its response has the tags of this value.
-    fn note_use(&self, value: &T) {
-        UsedTags::note(&self.config.name, || self.engine.tags_of(value));
-    }
-
-    /// Returns `None` in the mode "on".
-    fn unshared(&self) -> Option<Unshared<'_, T>> {
-        Unshared::of(&self.engine, &self.config)
+        let (group, key) = (self.for_key(&key), self.erased.key(&key));
+        Ok(group.get(key).await?.map(|shared| group.deliver(shared)))
     }
 
     /// Returns the group for one call. The engine asks only a value for its tags, so its function must already know the key.
-    fn for_key(&self, key: &impl KeyOf<K>) -> Cow<'_, Self> {
-        let Some(key_tags) = self.key_tags.clone() else { return Cow::Borrowed(self) };
+    fn for_key(&self, key: &impl KeyOf<K>) -> Cow<'_, Arc<ErasedGroup>> {
+        let Some(key_tags) = self.key_tags.clone() else { return Cow::Borrowed(&self.erased) };
         let key = key.to_key();
-        let engine = self.engine.clone().with_further_tags(move |value| key_tags(&key, value));
-        Cow::Owned(Self { engine, config: Arc::clone(&self.config), key_tags: None })
-    }
-
-    pub(super) fn key(&self, key: impl GroupKey) -> Key {
-        self.key_in(self.config.version, key).finish()
-    }
-
-    fn key_in(&self, version: u32, key: impl GroupKey) -> KeyBuilder {
-        key.add_to(Key::builder("group").part(&self.config.name).part(version.to_be_bytes()))
-    }
-}
-
-/// Returns the error of a call that is not strict.
-fn error_of_work<E>(error: StrictError<E>) -> E {
-    match error {
-        StrictError::Work(error) => error,
-        StrictError::Refused(reason) | StrictError::NotStored(reason) => {
-            unreachable!("refused a caller that is not strict: {reason}")
-        }
+        Cow::Owned(self.erased.with_further_tags(Box::new(move |value| key_tags(&key, value.get()))))
     }
 }
 

@@ -1,14 +1,18 @@
 //! The constructors and settings of a group.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::TypeId, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{config::Config, key::GroupKey, run::Group};
+use super::{
+    config::Config,
+    key::GroupKey,
+    run::{ErasedGroup, Group},
+};
 use crate::{
     backend::{Backend, WriteKind},
     codec::{Codec, CodecError},
-    engine::{Engine, ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
+    engine::{AnyValue, ExecutionLimit, Jitter, Mode, ModeSwitch, Sample},
     monitor::CodecMonitor,
 };
 
@@ -28,11 +32,11 @@ where
 impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// Creates a group that encodes its values with `codec`. `name` separates its keys from those of other groups.
     pub fn with_codec(backend: impl Backend, name: impl AsRef<[u8]>, codec: impl Codec<T>) -> Self {
-        let label = String::from_utf8_lossy(name.as_ref());
+        let group = String::from_utf8_lossy(name.as_ref()).into();
         let monitor = Arc::clone(&backend.process_state().codec_monitor);
-        let codec = MonitoredCodec { codec, group: label.as_ref().into(), monitor };
-        let engine = Engine::new(backend.into_any_backend(), Arc::new(codec), &label);
-        Self { engine: engine.with_brief_work(), config: Arc::new(Config::new(name.as_ref())), key_tags: None }
+        let codec = Arc::new(ErasedCodec { codec, group, monitor, value: PhantomData });
+        let erased = ErasedGroup::new(backend.into_any_backend(), name.as_ref(), codec, TypeId::of::<T>());
+        Self { erased, key_tags: None }
     }
 
     /// Gives the group a type of key, so that a key of another shape does not compile. Default: each call may pass any [`GroupKey`].
@@ -59,13 +63,13 @@ impl<T: Clone + Send + Sync + 'static> Group<T> {
     /// ```
     #[must_use]
     pub fn keyed<K: GroupKey + Send + Sync + 'static>(self) -> Group<T, K> {
-        Group { engine: self.engine, config: self.config, key_tags: None }
+        Group { erased: self.erased, key_tags: None }
     }
 }
 
 impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
-    pub(super) fn set(mut self, set: impl FnOnce(&mut Config<T>)) -> Self {
-        set(Arc::make_mut(&mut self.config));
+    pub(super) fn set(mut self, set: impl FnOnce(&mut Config)) -> Self {
+        set(Arc::make_mut(&mut Arc::make_mut(&mut self.erased).config));
         self
     }
 
@@ -177,7 +181,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// ```
     #[must_use]
     pub fn ttl_by(self, ttl_by: impl Fn(&T) -> Option<Duration> + Send + Sync + 'static) -> Self {
-        self.set(|config| config.ttl_by = Arc::new(ttl_by))
+        self.set(|config| config.ttl_by = Arc::new(move |value| ttl_by(value.get())))
     }
 
     /// Sets the longest failover delay when a leader dies without closing its connections, for example in a power failure.
@@ -243,7 +247,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// If it is zero.
     #[must_use]
     pub fn max_executions(self, limit: impl Into<ExecutionLimit>) -> Self {
-        let engine = self.engine.clone();
+        let engine = self.erased.engine.clone();
         self.set(|config| engine.set_limit(&mut config.limiter, limit.into(), &String::from_utf8_lossy(&config.name)))
     }
 
@@ -343,12 +347,12 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
 
     /// Changes the mode of this group and its clones in this process. Calls that have already started keep their mode.
     pub fn set_mode(&self, mode: Mode) {
-        self.config.rollout.switch.set(mode);
+        self.erased.config.rollout.switch.set(mode);
     }
 
     /// Returns the current mode.
     pub fn current_mode(&self) -> Mode {
-        self.config.rollout.mode()
+        self.erased.config.rollout.mode()
     }
 }
 
@@ -368,23 +372,29 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<Option<T>
     /// ```
     #[must_use]
     pub fn negative_ttl(self, ttl: Duration) -> Self {
-        self.set(|config| config.negative_ttl = Arc::new(move |value| value.is_none().then_some(ttl)))
+        self.set(|config| {
+            config.negative_ttl = Arc::new(move |value| value.get::<Option<T>>().is_none().then_some(ttl));
+        })
     }
 }
 
-/// Reports the failures of a group's codec, on whichever path they occur. Callers see only a miss.
-pub(super) struct MonitoredCodec<C> {
-    pub(super) codec: C,
-    pub(super) group: Box<str>,
-    pub(super) monitor: Arc<CodecMonitor>,
+/// Gives a group's codec the values with their type, and reports its failures on whichever path they occur. Callers see only a miss.
+struct ErasedCodec<T, C> {
+    codec: C,
+    group: Box<str>,
+    monitor: Arc<CodecMonitor>,
+    value: PhantomData<T>,
 }
 
-impl<T, C: Codec<T>> Codec<T> for MonitoredCodec<C> {
-    fn encode(&self, value: &T) -> Result<Bytes, CodecError> {
-        self.codec.encode(value).inspect_err(|error| self.monitor.encode_failed(&self.group, error))
+impl<T: Send + Sync + 'static, C: Codec<T>> Codec<AnyValue> for ErasedCodec<T, C> {
+    fn encode(&self, value: &AnyValue) -> Result<Bytes, CodecError> {
+        self.codec.encode(value.get()).inspect_err(|error| self.monitor.encode_failed(&self.group, error))
     }
 
-    fn decode(&self, payload: Bytes) -> Result<T, CodecError> {
-        self.codec.decode(payload).inspect_err(|error| self.monitor.decode_failed(&self.group, error))
+    fn decode(&self, payload: Bytes) -> Result<AnyValue, CodecError> {
+        self.codec
+            .decode(payload)
+            .map(AnyValue::new)
+            .inspect_err(|error| self.monitor.decode_failed(&self.group, error))
     }
 }

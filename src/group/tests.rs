@@ -84,12 +84,12 @@ async fn aborted_callers_leave_an_empty_table() {
         leaders.spawn(async move { group.run(key.to_be_bytes(), pending::<Result<u64, Infallible>>).await });
     }
     settle().await;
-    assert_eq!(group.engine.usage().flights, 10_000);
+    assert_eq!(group.erased.engine.usage().flights, 10_000);
     leaders.shutdown().await;
     settle().await;
-    assert_eq!(group.engine.usage().flights, 256, "the limit of work without callers");
+    assert_eq!(group.erased.engine.usage().flights, 256, "the limit of work without callers");
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(group.engine.usage().flights, 0, "after its time limit");
+    assert_eq!(group.erased.engine.usage().flights, 0, "after its time limit");
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +103,7 @@ async fn finished_flight_leaves_the_table() {
     }
     calls.join_all().await;
     settle().await;
-    assert_eq!(groups.map(|group| group.engine.usage().flights), [0, 0]);
+    assert_eq!(groups.map(|group| group.erased.engine.usage().flights), [0, 0]);
 }
 
 async fn value(value: u64, time: Duration) -> Result<u64, Infallible> {
@@ -136,8 +136,8 @@ async fn waiting_caller_is_polled_twice() {
 async fn groups_share_flights_on_clones_of_one_handle() {
     let memory = Memory::new();
     let groups = [group(&memory), group(&memory), group(&memory.replica())];
-    assert!(groups[0].engine.shares_flights_with(&groups[1].engine));
-    assert!(!groups[0].engine.shares_flights_with(&groups[2].engine));
+    assert!(groups[0].erased.engine.shares_flights_with(&groups[1].erased.engine));
+    assert!(!groups[0].erased.engine.shares_flights_with(&groups[2].erased.engine));
 }
 
 #[test]

@@ -1,84 +1,73 @@
 //! The calls of a group in the modes "off" and "shadow".
 
-use std::{collections::HashMap, hash::Hash, sync::Arc};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::config::Config;
 use crate::{
     engine::{
-        Engine, Fingerprint, Hashes, Mode, Observed, Reporter, Shared, Sharing, Source, shadow_key, unordered_hash,
+        AnyValue, Engine, Fingerprint, Hashes, Mode, Observed, Reporter, Shared, Sharing, Source, shadow_key,
+        unordered_hash,
     },
     key::Key,
-    monitor::ExecutionResult,
+    monitor::{ExecutionResult, MonitoredExecution, MonitoredRequest},
 };
 
 /// A group that shares nothing.
-pub(super) struct Unshared<'a, T> {
-    engine: &'a Engine<T>,
-    config: &'a Arc<Config<T>>,
+pub(super) struct Unshared<'a> {
+    config: &'a Arc<Config>,
+    engine: &'a Engine<AnyValue>,
     mode: Mode,
 }
 
-impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
+/// A caller whose own work runs.
+pub(super) struct UnsharedCall {
+    reporter: Option<Reporter<ShadowedCall>>,
+    execution: MonitoredExecution,
+    _monitored: MonitoredRequest,
+    mode: Mode,
+}
+
+impl<'a> Unshared<'a> {
     /// Returns `None` in the mode "on".
-    pub(super) fn of(engine: &'a Engine<T>, config: &'a Arc<Config<T>>) -> Option<Self> {
+    pub(super) fn of(engine: &'a Engine<AnyValue>, config: &'a Arc<Config>) -> Option<Self> {
         let mode = config.rollout.mode();
-        (mode != Mode::On).then_some(Self { engine, config, mode })
+        (mode != Mode::On).then_some(Self { config, engine, mode })
     }
 
-    /// Runs the work of one caller.
-    pub(super) async fn run<E>(&self, key: &Key, work: impl Future<Output = Result<T, E>>) -> Result<Shared<T>, E> {
+    pub(super) fn start(&self, key: &Key) -> UnsharedCall {
         let mut monitored = self.engine.monitor().request(|| "");
-        let mut execution = monitored.call_alone(self.mode.text());
-        let reporter = self.observe(key, self.engine);
-
-        let result = work.await;
-        execution.set(ExecutionResult::of_bypass(&result));
-        if let Some(reporter) = reporter {
-            reporter.report(result.as_ref().map_or(Output::Failed, |value| Output::Value(value.clone())));
-        }
-        result.map(|value| Shared { value, source: Source::Bypassed(self.mode) })
+        let execution = monitored.call_alone(self.mode.text());
+        UnsharedCall { reporter: self.observe(key, self.engine), execution, _monitored: monitored, mode: self.mode }
     }
 
-    /// Loads `ids` with one query, which counts its own execution. `locate` returns the key of an id, and the function for its tags.
-    pub(super) async fn run_many<K, Fut, V, E>(
+    /// Waits for a query, which counts its own execution. Each id has its key, and the engine that knows the tags of that key.
+    pub(super) async fn run_many<E, Fut: Future<Output = Result<Vec<(usize, AnyValue)>, E>>>(
         &self,
-        ids: Vec<K>,
-        locate: impl Fn(&K) -> (Key, Engine<T>),
-        load: impl FnOnce(Vec<K>) -> Fut,
-    ) -> Result<Vec<(K, T)>, E>
-    where
-        K: Clone + Eq + Hash,
-        Fut: Future<Output = Result<V, E>>,
-        V: IntoIterator<Item = (K, T)>,
-    {
-        let start = |id: &K| {
+        ids: Vec<(&Key, &Engine<AnyValue>)>,
+        load: impl FnOnce() -> Fut,
+    ) -> Fut::Output {
+        let mut reporters = Vec::with_capacity(ids.len());
+        for (key, engine) in ids {
             self.engine.monitor().request(|| "").set(|| Source::Bypassed(self.mode).into());
-            let (key, engine) = locate(id);
-            (id.clone(), self.observe(&key, &engine))
-        };
-        let mut wanted: HashMap<_, _> = ids.iter().map(start).collect();
+            reporters.push(self.observe(key, engine));
+        }
 
-        let loaded = load(ids).await.map(|loaded| {
-            let mut values = Vec::new();
-            for (id, value) in loaded {
-                let Some(reporter) = wanted.get_mut(&id) else { continue };
-                if let Some(reporter) = reporter.take() {
-                    reporter.report(Output::Value(value.clone()));
-                }
-                values.push((id, value));
+        let loaded = load().await;
+        for (position, value) in loaded.iter().flatten() {
+            if let Some(reporter) = reporters[*position].take() {
+                reporter.report(Output::Value(value.clone()));
             }
-            values
-        });
-        for reporter in wanted.into_values().flatten() {
+        }
+        for reporter in reporters.into_iter().flatten() {
             reporter.report(if loaded.is_ok() { Output::Absent } else { Output::Failed });
         }
         loaded
     }
 
     /// `engine` is the one that knows the tags of this key.
-    fn observe(&self, key: &Key, engine: &Engine<T>) -> Option<Reporter<ShadowedCall<T>>> {
+    fn observe(&self, key: &Key, engine: &Engine<AnyValue>) -> Option<Reporter<ShadowedCall>> {
         let rollout = &self.config.rollout;
         let shadow = rollout.shadow(self.mode, self.engine).filter(|_| rollout.sample.contains(|| key.canonical()))?;
         let call = ShadowedCall { key: shadow_key(key), config: Arc::clone(self.config), engine: engine.clone() };
@@ -86,23 +75,34 @@ impl<'a, T: Clone + Send + Sync + 'static> Unshared<'a, T> {
     }
 }
 
-/// A call in shadow mode.
-struct ShadowedCall<T> {
-    key: Key,
-    config: Arc<Config<T>>,
-    engine: Engine<T>,
+impl UnsharedCall {
+    /// Reports the result of the work, and returns that of the call.
+    pub(super) fn end<E>(mut self, result: Result<AnyValue, E>) -> Result<Shared<AnyValue>, E> {
+        self.execution.set(ExecutionResult::of_bypass(&result));
+        if let Some(reporter) = self.reporter {
+            reporter.report(result.as_ref().map_or(Output::Failed, |value| Output::Value(value.clone())));
+        }
+        result.map(|value| Shared { value, source: Source::Bypassed(self.mode) })
+    }
 }
 
-enum Output<T> {
-    Value(T),
+/// A call in shadow mode.
+struct ShadowedCall {
+    key: Key,
+    config: Arc<Config>,
+    engine: Engine<AnyValue>,
+}
+
+enum Output {
+    Value(AnyValue),
     /// A query has returned no value for the id.
     Absent,
     Failed,
 }
 
-impl<T: Clone + Send + Sync + 'static> ShadowedCall<T> {
+impl ShadowedCall {
     /// Returns the hash of the encoded value, and for JSON also the hash that ignores the order of members.
-    fn hashes(&self, output: &Output<T>) -> Option<(u64, Option<u64>)> {
+    fn hashes(&self, output: &Output) -> Option<(u64, Option<u64>)> {
         match output {
             Output::Value(value) => {
                 self.engine.encode(value).ok().map(|bytes| (xxh3_64(&bytes), unordered_hash(&bytes)))
@@ -113,18 +113,18 @@ impl<T: Clone + Send + Sync + 'static> ShadowedCall<T> {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Observed for ShadowedCall<T> {
-    type Output = Output<T>;
+impl Observed for ShadowedCall {
+    type Output = Output;
 
     fn key(&self) -> Key {
         self.key.clone()
     }
 
-    fn digest(&self, output: &Output<T>) -> Option<u64> {
+    fn digest(&self, output: &Output) -> Option<u64> {
         self.hashes(output).map(|(exact, unordered)| unordered.unwrap_or(exact))
     }
 
-    fn fingerprint(&self, output: &Output<T>) -> Fingerprint {
+    fn fingerprint(&self, output: &Output) -> Fingerprint {
         let parts = |digest: u64| {
             let mut parts = Hashes::default();
             parts.add("value", &digest.to_be_bytes());
@@ -135,7 +135,7 @@ impl<T: Clone + Send + Sync + 'static> Observed for ShadowedCall<T> {
         Fingerprint { digest, result: parts(digest.unwrap_or_default()), unordered, ..Fingerprint::default() }
     }
 
-    fn sharing(&self, output: &Output<T>) -> Sharing {
+    fn sharing(&self, output: &Output) -> Sharing {
         let Output::Value(value) = output else { return Sharing::Failed };
         let tags = self.engine.tags_of(value);
         match self.config.lifetimes(value) {

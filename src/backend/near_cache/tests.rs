@@ -51,7 +51,8 @@ async fn read(world: Shared, cache: Arc<NearCache>, key: Key) {
     loop {
         pause(&world, 50).await;
         if let Some(copy) = cache.get(&key, &Ledger::default(), || false) {
-            let version = copy.value(|payload| str::from_utf8(&payload).unwrap().parse::<usize>().ok()).unwrap();
+            let decode = |payload: Bytes| str::from_utf8(&payload).unwrap().parse::<usize>().ok();
+            let version = copy.value(std::any::TypeId::of::<usize>(), decode).unwrap();
             let mut world = world.borrow_mut();
             for (at, is_own) in &world.replaced[version..] {
                 assert!(!is_own, "a copy was used after a change by the same replica");

@@ -117,7 +117,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
     ///
     /// A driver that is dropped here lets its callers run their own work.
     pub(super) fn start(mut self) {
-        // No waker is needed, because the task polls the driver again. The panic of a codec or a `Clone` is caught, as a task would.
+        // No waker is needed, because the task polls the driver again. The panic of a codec is caught, as a task would.
         let poll = || Pin::new(&mut self).poll(&mut Context::from_waker(Waker::noop()));
         if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(poll))
             && let Ok(runtime) = Handle::try_current()
@@ -349,7 +349,7 @@ impl<T: Clone + Send + Sync + 'static> Driver<T> {
 
 impl<T: Clone + Send + Sync + 'static> Drop for Driver<T> {
     /// A driver that is dropped early lets the remaining callers run their own work. Its runtime was shut down, or a codec
-    /// or a `Clone` of the application panicked.
+    /// of the application panicked.
     fn drop(&mut self) {
         if self.is_over {
             return;

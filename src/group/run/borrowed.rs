@@ -3,7 +3,7 @@
 //! The flight receives a *stub* in its place, which it treats like any other work. When the stub runs, it gives the caller its
 //! [`Turn`], and waits for the result.
 
-use std::{ops::ControlFlow, pin::pin, sync::Arc, thread, time::Duration};
+use std::{future::ready, ops::ControlFlow, sync::Arc, thread, time::Duration};
 
 use tokio::{
     sync::oneshot::{self, error::TryRecvError},
@@ -11,16 +11,16 @@ use tokio::{
 };
 
 use super::{
-    Group, Miss, Run,
+    Group,
     departures::{Departures, Leader},
-    error_of_work,
+    erased::{Boxed, CallError, ErasedGroup, Loading, Miss},
     parked::Pulse,
 };
 use crate::{
     backend::Lifetimes,
     engine::{
-        CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, abandon_permit, limit_own_ttl, without_permit,
-        work_is_gone,
+        AnyValue, CallKind, LedKeys, NotLoaded, RecentWrite, Start, Window, abandon_permit, limit_own_ttl,
+        without_permit, work_is_gone,
     },
     group::key_type::KeyOf,
     key::Key,
@@ -30,31 +30,31 @@ use crate::{
 const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The request of a flight that a caller runs its work. Dropping it tells the flight that the caller has left.
-struct Turn<T> {
+struct Turn {
     led: LedKeys,
     recent_write: Option<RecentWrite>,
     window: Window,
     /// See [`Start::stored`].
     stored: Option<oneshot::Receiver<()>>,
-    reply: Reply<T>,
+    reply: Reply,
     pulse: Arc<Pulse>,
 }
 
 /// The way back to the stub.
-struct Reply<T> {
+struct Reply {
     /// For the value, or for `None` after a failure.
-    stub: Option<oneshot::Sender<Option<T>>>,
+    stub: Option<oneshot::Sender<Option<AnyValue>>>,
     leader: Leader,
 }
 
-impl<T> Reply<T> {
-    fn send(&mut self, value: Option<T>) {
+impl Reply {
+    fn send(&mut self, value: Option<AnyValue>) {
         self.leader.finished();
         drop(self.stub.take().map(|stub| stub.send(value)));
     }
 }
 
-impl<T> Drop for Reply<T> {
+impl Drop for Reply {
     fn drop(&mut self) {
         match &self.stub {
             None => {}
@@ -120,81 +120,109 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         F: FnOnce() -> Fut,
         Fut: Future<Output = Result<T, E>>,
     {
-        let (group, key) = (self.for_key(&key), self.key(key));
-        let value = if let Some(unshared) = group.unshared() {
-            Box::pin(unshared.run(&key, async { work().await })).await?.value
-        } else if let Some(hit) = group.local_hit(&key, CallKind::Borrowed) {
-            hit.value
-        } else {
-            match group.read(&key, CallKind::Borrowed).await {
-                ControlFlow::Break(hit) => hit.value,
-                ControlFlow::Continue(miss) => Box::pin(group.coalesce_borrowed(&key, miss, work)).await?,
-            }
+        let (group, key) = (self.for_key(&key), self.erased.key(&key));
+        let value = match group.local_hit(&key, CallKind::Borrowed) {
+            Some(hit) => hit.value,
+            None => Box::pin(group.lend(&key, async { work().await.map(AnyValue::new) })).await?,
         };
         group.note_use(&value);
-        Ok(value)
+        Ok(value.take())
     }
+}
 
-    async fn coalesce_borrowed<F, Fut, E>(&self, key: &Key, miss: Miss<T>, work: F) -> Result<T, E>
-    where
-        F: FnOnce() -> Fut,
-        Fut: Future<Output = Result<T, E>>,
-    {
-        let (caller, mut turn) = oneshot::channel();
-        let pulse = Arc::new(Pulse::default());
-        let mut answer = pin!(self.coalesce_stub(key, miss, caller, Arc::clone(&pulse)));
-        let value = tokio::select! {
-            biased;
-            Ok(turn) = &mut turn => {
-                let window = turn.window.clone();
-                let began = turn.reply.leader.started;
-                let (own, answer) = tokio::join!(biased; self.take_turn(key, turn, work), answer);
-                return match (own, answer) {
-                    (Ok(value), Err(NotLoaded::Late)) => {
-                        self.limit_outer_ttl(&value, &window, began);
-                        Ok(value)
-                    }
-                    (Ok(value), _) => Ok(value),
-                    (Err(error), Ok(value)) => self.instead_of(error, value),
-                    // The flight has not seen the error of a parked caller.
-                    (Err(error), Err(NotLoaded::Late)) => self.stand_in(key).await.map(|it| it.value).ok_or(error),
-                    (Err(error), Err(_)) => Err(error),
+/// What the store or the flight has for a caller.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and a box would cost an allocation")]
+enum Next<'a> {
+    /// The value, after which the flight may still need the caller for a refresh.
+    Value(AnyValue, Option<oneshot::Receiver<Turn>>),
+    /// Its turn, and the answer that follows.
+    Turn(Turn, Boxed<'a, Result<AnyValue, NotLoaded>>),
+}
+
+impl ErasedGroup {
+    /// Runs `work` if the flight asks for it. Only this and [`take_turn`](Self::take_turn) are compiled for each call of an application.
+    async fn lend<E>(
+        self: &Arc<Self>,
+        key: &Key,
+        work: impl Future<Output = Result<AnyValue, E>>,
+    ) -> Result<AnyValue, E> {
+        if let Some(unshared) = self.unshared() {
+            let call = unshared.start(key);
+            return Ok(call.end(work.await)?.value);
+        }
+
+        let (turn, answer) = match self.join_as_lender(key).await {
+            Next::Turn(turn, answer) => (turn, answer),
+            Next::Value(value, None) => return Ok(value),
+            Next::Value(value, Some(turn)) => {
+                let refresh = async { Some(self.take_turn(key, self.turn_to_refresh(turn).await?, work).await) };
+                return match without_permit(self.config.limiter.as_ref(), refresh).await {
+                    Some(Ok(refreshed)) => Ok(refreshed),
+                    Some(Err(error)) => self.instead_of_error(value).ok_or(error),
+                    None => Ok(value),
                 };
             }
-            value = &mut answer => value,
-            never = pulse.beat(), if self.config.limiter.is_some() => match never {},
         };
-        let Ok(value) = value else { work_is_gone().await };
 
-        // The flight drops the stub before it answers, unless it needs the stub for a refresh.
-        let refreshed = match turn.try_recv() {
-            Err(TryRecvError::Closed) => None,
-            Ok(turn) => Some(self.take_turn(key, turn, work).await),
-            Err(TryRecvError::Empty) => {
-                let patience = self.config.options.wait_timeout.unwrap_or(Duration::MAX).min(REFRESH_PATIENCE);
-                let refresh = async {
-                    let turn = timeout(patience, turn).await.ok()?.ok()?;
-                    Some(self.take_turn(key, turn, work).await)
-                };
-                without_permit(self.config.limiter.as_ref(), refresh).await
+        let (window, began) = (turn.window.clone(), turn.reply.leader.started);
+        match tokio::join!(biased; self.take_turn(key, turn, work), answer) {
+            (Ok(value), Err(NotLoaded::Late)) => {
+                self.limit_outer_ttl(&value, &window, began);
+                Ok(value)
             }
-        };
-        match refreshed {
-            Some(result) => result.or_else(|error| self.instead_of(error, value)),
-            None => Ok(value),
+            (Ok(value), _) => Ok(value),
+            (Err(error), Ok(value)) => self.instead_of_error(value).ok_or(error),
+            // The flight has not seen the error of a parked caller.
+            (Err(error), Err(NotLoaded::Late)) => self.value_for_late_error(key).await.ok_or(error),
+            (Err(error), Err(_)) => Err(error),
         }
     }
 
-    /// Returns the result of a caller whose own work has failed, although its flight has a value, for example from a hedge.
+    fn join_as_lender<'a>(self: &'a Arc<Self>, key: &'a Key) -> Boxed<'a, Next<'a>> {
+        Box::pin(async move {
+            let miss = match self.read(key, CallKind::Borrowed).await {
+                ControlFlow::Break(hit) => return Next::Value(hit.value, None),
+                ControlFlow::Continue(miss) => miss,
+            };
+            let (caller, mut turn) = oneshot::channel();
+            let pulse = Arc::new(Pulse::default());
+            let mut answer: Boxed<'_, _> = Box::pin(self.coalesce_stub(key, miss, caller, Arc::clone(&pulse)));
+            let value = tokio::select! {
+                biased;
+                Ok(turn) = &mut turn => return Next::Turn(turn, answer),
+                value = &mut answer => value,
+                never = pulse.beat(), if self.config.limiter.is_some() => match never {},
+            };
+            let Ok(value) = value else { work_is_gone().await };
+
+            // The flight drops the stub before it answers, unless it needs the stub for a refresh.
+            match turn.try_recv() {
+                Err(TryRecvError::Closed) => Next::Value(value, None),
+                Ok(turn) => Next::Turn(turn, Box::pin(ready(Ok(value)))),
+                Err(TryRecvError::Empty) => Next::Value(value, Some(turn)),
+            }
+        })
+    }
+
+    fn turn_to_refresh(&self, turn: oneshot::Receiver<Turn>) -> Boxed<'static, Option<Turn>> {
+        let patience = self.config.options.wait_timeout.unwrap_or(Duration::MAX).min(REFRESH_PATIENCE);
+        Box::pin(async move { timeout(patience, turn).await.ok()?.ok() })
+    }
+
+    fn value_for_late_error<'a>(&'a self, key: &'a Key) -> Boxed<'a, Option<AnyValue>> {
+        Box::pin(async { Some(self.stand_in(key).await?.value) })
+    }
+
+    /// Returns the value for a caller whose own work has failed, although its flight has a value, for example from a hedge.
     ///
     /// A failed statement aborts the caller's transaction. If the error were hidden, the commit would roll back and still report success.
-    fn instead_of<E>(&self, error: E, value: T) -> Result<T, E> {
+    fn instead_of_error(&self, value: AnyValue) -> Option<AnyValue> {
         let has_stale_window = !self.config.stale_while_revalidate.is_zero() || !self.config.stale_if_error.is_zero();
-        if has_stale_window { Ok(value) } else { Err(error) }
+        has_stale_window.then_some(value)
     }
 
     /// Makes outer work provisional if the result of a parked caller would have been. The flight does that for the results that it sees.
-    fn limit_outer_ttl(&self, value: &T, window: &Window, began: Instant) {
+    fn limit_outer_ttl(&self, value: &AnyValue, window: &Window, began: Instant) {
         let (fresh, stale) = self.config.lifetimes(value);
         let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(stale) };
         let fresh_time = self.engine.fresh_time(window, &self.engine.tags_of(value), lifetimes, began);
@@ -203,12 +231,12 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
 
     /// Joins the flight with a stub. Fails if the caller was parked, or if its own work has failed and no value replaces its error.
     async fn coalesce_stub(
-        &self,
+        self: &Arc<Self>,
         key: &Key,
-        mut miss: Miss<T>,
-        caller: oneshot::Sender<Turn<T>>,
+        mut miss: Miss,
+        caller: oneshot::Sender<Turn>,
         pulse: Arc<Pulse>,
-    ) -> Result<T, NotLoaded> {
+    ) -> Result<AnyValue, NotLoaded> {
         let departures: Arc<Departures> = self.engine.process_state().get();
         let monitor = self.engine.monitor().clone();
         let digest = key.digest();
@@ -216,10 +244,10 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         let has_permit = self.config.limiter.is_some();
         miss.is_retry = departures.take_retry(digest);
 
-        let stub = move |start: &mut Start<T>| {
+        let stub = move |start: &mut Start<AnyValue>| -> Loading {
             let stored = start.stored.take();
             let window = start.window.clone();
-            async move {
+            let stub = async move {
                 // A caller that has stopped waiting for its turn is no leader that leaves.
                 if caller.is_closed() {
                     return Err(NotLoaded::Late);
@@ -255,26 +283,32 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
                         Err(NotLoaded::Late)
                     }
                 }
-            }
+            };
+            Box::pin(async { stub.await.map_err(CallError::Apart) })
         };
 
-        let run = Run::Apart { kind: CallKind::Borrowed, cause: |cause| *cause };
-        self.coalesce(key.clone(), miss, stub, run, None).await.map(|shared| shared.value).map_err(error_of_work)
+        let result = self.coalesce(key.clone(), miss, stub, CallKind::Borrowed.into(), None).await;
+        result.map(|shared| shared.value).map_err(|error| error.cause())
     }
 
-    async fn take_turn<F, Fut, E>(&self, key: &Key, turn: Turn<T>, work: F) -> Result<T, E>
-    where
-        F: FnOnce() -> Fut,
-        Fut: Future<Output = Result<T, E>>,
-    {
+    async fn take_turn<E>(
+        &self,
+        key: &Key,
+        turn: Turn,
+        work: impl Future<Output = Result<AnyValue, E>>,
+    ) -> Result<AnyValue, E> {
         let Turn { led, recent_write, stored, mut reply, pulse, .. } = turn;
-        let result = pulse.track(led.carry(RecentWrite::scope(recent_write, async { work().await }))).await;
+        let result = pulse.track(led.carry(RecentWrite::scope(recent_write, work))).await;
         reply.send(result.as_ref().ok().cloned());
 
         // Otherwise the next call of this caller could return the value from before its refresh.
         if let Some(stored) = stored {
-            self.engine.within_budget(key, stored).await;
+            self.until_stored(key, stored).await;
         }
         result
+    }
+
+    fn until_stored<'a>(&'a self, key: &'a Key, stored: oneshot::Receiver<()>) -> Boxed<'a, ()> {
+        Box::pin(async { _ = self.engine.within_budget(key, stored).await })
     }
 }

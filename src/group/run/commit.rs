@@ -1,9 +1,10 @@
 //! The calls that run a database write, and invalidate whatever becomes of it or its caller.
 
-use super::Group;
+use super::{Group, erased::ErasedGroup};
 use crate::{
-    engine::{Changed, Commit},
-    group::key_type::KeyOf,
+    engine::{AnnouncedCommit, Changed, Commit},
+    group::{key::GroupKey, key_type::KeyOf},
+    key::Key,
 };
 
 impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
@@ -111,11 +112,10 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         let mut all = Vec::new();
         let mut count = 0;
         for key in keys {
-            all.push(self.key_in(self.config.version, &key).finish_compact());
-            all.extend(self.keys_in_other_versions(&key));
+            self.erased.add_all_versions(&key, &mut all);
             count += 1;
         }
-        self.commit(Changed::of_keys(all, self.config.options.settle), count, future)
+        self.erased.commit(Changed::of_keys(all, self.erased.config.options.settle), count).run(future)
     }
 
     /// Like [`write`](Self::write), for a database write that changes values whose keys it does not know, such as lists.
@@ -152,15 +152,19 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     where
         Fut: Future<Output = Result<R, E>>,
     {
-        let changed = Changed::of_tags(self.engine.process_state().tag_case.purge(tags).tags());
-        self.commit(changed, 0, future)
+        let changed = Changed::of_tags(self.erased.engine.process_state().tag_case.purge(tags).tags());
+        self.erased.commit(changed, 0).run(future)
+    }
+}
+
+impl ErasedGroup {
+    fn add_all_versions(&self, key: &dyn GroupKey, keys: &mut Vec<Key>) {
+        keys.push(self.key_in(self.config.version, key).finish_compact());
+        keys.extend(self.keys_in_other_versions(key));
     }
 
-    fn commit<Fut, R, E>(&self, changed: Changed, count: usize, future: Fut) -> impl Future<Output = Result<R, E>>
-    where
-        Fut: Future<Output = Result<R, E>>,
-    {
-        let Self { engine, config, .. } = self;
-        engine.commit(Commit { changed, count, kind: config.write_kind, max_work: config.options.max_work }, future)
+    fn commit(&self, changed: Changed, count: usize) -> AnnouncedCommit<'_> {
+        let Self { engine, config } = self;
+        engine.commit(Commit { changed, count, kind: config.write_kind, max_work: config.options.max_work })
     }
 }

@@ -5,8 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use super::{Group, Run, StrictError};
-use crate::group::key_type::KeyOf;
+use super::{Group, StrictError, erased::CallError};
+use crate::{engine::CallKind, group::key_type::KeyOf};
 
 impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Like [`run`](Self::run), but fails closed: it returns an error rather than risk running the work twice, and waits until
@@ -72,11 +72,11 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
             has_started.store(true, Ordering::Relaxed);
             work().await
         };
-        let (group, key) = (self.for_key(&key), self.key(key));
-        match group.call(key, work, Run::Strict).await {
-            Ok(shared) => Ok(shared.value).inspect(|value| group.note_use(value)),
-            Err(StrictError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
-            Err(error) => Err(error),
+        match self.call(key, work, CallError::own, CallKind::Job.into()).await {
+            Ok(shared) => Ok(shared.value),
+            Err(CallError::Refused(reason)) if started.load(Ordering::Relaxed) => Err(StrictError::NotStored(reason)),
+            Err(CallError::Refused(reason)) => Err(StrictError::Refused(reason)),
+            Err(error) => Err(StrictError::Work(error.into_own())),
         }
     }
 }

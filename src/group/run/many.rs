@@ -1,6 +1,7 @@
 //! Calls for many ids, which share one query.
 
 use std::{
+    borrow::Cow,
     collections::{HashMap, HashSet},
     hash::Hash,
     ops::ControlFlow,
@@ -10,10 +11,14 @@ use std::{
 
 use tokio::task::{JoinSet, coop::consume_budget};
 
-use super::{Group, Run, error_of_work};
+use super::{
+    Group,
+    erased::{Boxed, CallError, ErasedGroup, Loading},
+};
 use crate::{
-    engine::{CallKind, LedKeys, NotLoaded, Query, QueryStart, RecentWrite, resume, with_permit},
-    group::{key::GroupKey, key_type::KeyOf},
+    engine::{AnyValue, CallKind, LedKeys, NotLoaded, Query, QueryStart, RecentWrite, Start, resume, with_permit},
+    group::key_type::KeyOf,
+    key::Key,
     monitor::{ExecutionResult, in_current_span},
     sync::lock,
 };
@@ -23,6 +28,15 @@ const MAX_BATCH: usize = 32_768;
 
 /// The number of queries of a batch that are coalesced. A further one is for its own caller, who has waited long enough.
 const COALESCED_QUERIES: usize = 2;
+
+/// The values of a query, each with the position of its id in the batch.
+type Loaded = Result<Vec<(usize, AnyValue)>, CallError>;
+
+/// Starts the query for the ids at these positions.
+type Load = dyn FnMut(Vec<usize>) -> Boxed<'static, Loaded> + Send;
+
+/// The key of an id, and the group that knows its tags.
+type Wanted<'a> = (Key, Cow<'a, Arc<ErasedGroup>>);
 
 impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     /// Returns the values for many IDs, loading all the missing ones with one batch query.
@@ -70,7 +84,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     pub async fn run_many<Id, F, Fut, V, E>(
         &self,
         ids: impl IntoIterator<Item = Id>,
-        mut load: F,
+        load: F,
     ) -> Result<HashMap<Id, T>, E>
     where
         Id: KeyOf<K> + Clone + Eq + Hash + Send + 'static,
@@ -79,136 +93,185 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         V: IntoIterator<Item = (Id, T)> + 'static,
         E: Send + 'static,
     {
-        let monitor = self.engine.monitor().clone();
-        let of_caller = RecentWrite::current();
-        let load = Arc::new(Mutex::new(move |ids| {
-            let mut execution = monitor.execution(|| "", None);
-            let query = match of_caller {
-                Some(written) => written.during(|| load(ids)),
-                None => load(ids),
-            };
-            async move {
-                let values = RecentWrite::scope(of_caller, query).await;
-                execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
-                values.map(Vec::from_iter)
-            }
-        }));
-        let without_permit = Arc::clone(&load);
-        let next_query = move |start: Option<QueryStart>| {
-            let load = Arc::clone(&load);
-            let config = Arc::clone(&self.config);
-            move |ids| async move {
-                let query = || {
-                    start.inspect(QueryStart::set);
-                    lock(&load)(ids)
-                };
-                with_permit(&config.call(CallKind::Plain, Duration::ZERO), query)
-                    .await
-                    .expect("only strict calls are refused")
-            }
-        };
-
+        let load = Arc::new(Mutex::new(load));
         let mut ids = Vec::from_iter(ids);
         let mut known = HashSet::with_capacity(ids.len());
         ids.retain(|id| known.insert(id.clone()));
+
         let mut values = HashMap::with_capacity(ids.len());
         while !ids.is_empty() {
-            let mut missing: Vec<Id> = ids.drain(..ids.len().min(MAX_BATCH)).collect();
-            if let Some(unshared) = self.unshared() {
-                let query = |ids| lock(&without_permit)(ids);
-                let locate = |id: &Id| (self.key(id), self.for_key(id).engine.clone());
-                values.extend(unshared.run_many(missing, locate, query).await?);
+            let (mut batch, mut wanted) = (Vec::new(), Vec::new());
+            for id in ids.drain(..ids.len().min(MAX_BATCH)) {
+                let (group, key) = (self.for_key(&id), self.erased.key(&id));
+                if let Some(hit) = group.local_hit(&key, CallKind::Batch) {
+                    values.insert(id, group.deliver(hit).value);
+                } else {
+                    batch.push(id);
+                    wanted.push((key, group));
+                }
+                // A long list of hits must not hold up the other tasks of this thread.
+                consume_budget().await;
+            }
+            if batch.is_empty() {
                 continue;
             }
-            for _ in 0..COALESCED_QUERIES {
-                if !missing.is_empty() {
-                    let start = self.config.limiter.as_ref().map(|_| QueryStart::default());
-                    missing = self.coalesce_batch(missing, next_query(start.clone()), start, &mut values).await?;
-                }
-            }
-            if !missing.is_empty() {
-                let wanted: HashSet<Id> = missing.iter().cloned().collect();
-                let loaded = match next_query(None)(missing).await {
-                    Ok(loaded) => loaded,
-                    Err(error) => self.stand_ins(wanted.clone()).await.ok_or(error)?,
-                };
-                values.extend(loaded.into_iter().filter(|(id, _)| wanted.contains(id)));
-            }
+
+            let (load, all) = (Arc::clone(&load), batch.clone());
+            let load = move |positions: Vec<usize>| -> Boxed<'static, Loaded> {
+                let ids: Vec<Id> = positions.iter().map(|position| all[*position].clone()).collect();
+                let positions: HashMap<Id, usize> = ids.iter().cloned().zip(positions).collect();
+                let query = lock(&load)(ids);
+                Box::pin(async move {
+                    let loaded = query.await.map_err(CallError::own)?.into_iter();
+                    Ok(loaded.filter_map(|(id, value)| Some((*positions.get(&id)?, AnyValue::new(value)))).collect())
+                })
+            };
+
+            let found = self.erased.run_batch(wanted, Arc::new(Mutex::new(load))).await.map_err(CallError::into_own)?;
+            values.extend(batch.into_iter().zip(found).filter_map(|(id, value)| Some((id, value?.take()))));
         }
-        values.iter().for_each(|(id, value)| self.for_key(id).note_use(value));
         Ok(values)
+    }
+}
+
+/// The ids that one chunk of [`Group::run_many`] has not found in this process.
+struct Batch<'a> {
+    group: &'a ErasedGroup,
+    wanted: Vec<Wanted<'a>>,
+    values: Vec<Option<AnyValue>>,
+}
+
+impl ErasedGroup {
+    /// Returns the value of each wanted id, or `None` if the query has returned none.
+    fn run_batch<'a>(
+        &'a self,
+        wanted: Vec<Wanted<'a>>,
+        load: Arc<Mutex<Load>>,
+    ) -> Boxed<'a, Result<Vec<Option<AnyValue>>, CallError>> {
+        Box::pin(async move {
+            let mut batch = Batch { group: self, values: vec![None; wanted.len()], wanted };
+            batch.load(&load).await?;
+            for ((_, group), value) in batch.wanted.iter().zip(&batch.values) {
+                value.iter().for_each(|value| group.note_use(value));
+            }
+            Ok(batch.values)
+        })
+    }
+
+    /// Returns the function that starts a query, and counts it.
+    fn query(&self, load: &Arc<Mutex<Load>>) -> impl FnOnce(Vec<usize>) -> Boxed<'static, Loaded> + use<> {
+        let (load, monitor, of_caller) = (Arc::clone(load), self.engine.monitor().clone(), RecentWrite::current());
+        move |positions| {
+            let mut execution = monitor.execution(|| "", None);
+            let start = || lock(&load)(positions);
+            let query = match of_caller {
+                Some(written) => written.during(start),
+                None => start(),
+            };
+            Box::pin(async move {
+                let values = RecentWrite::scope(of_caller, query).await;
+                execution.set(if values.is_ok() { ExecutionResult::Shared } else { ExecutionResult::Failed });
+                values
+            })
+        }
+    }
+
+    /// The same for a query that first waits for a permit, and then sets `start`.
+    fn limited_query(
+        &self,
+        load: &Arc<Mutex<Load>>,
+        start: Option<QueryStart>,
+    ) -> impl FnOnce(Vec<usize>) -> Boxed<'static, Loaded> + use<> {
+        let (query, config) = (self.query(load), Arc::clone(&self.config));
+        move |positions| {
+            Box::pin(async move {
+                let query = || {
+                    start.inspect(QueryStart::set);
+                    query(positions)
+                };
+                let call = config.call(CallKind::Plain, Duration::ZERO);
+                with_permit(&call, query).await.expect("only strict calls are refused")
+            })
+        }
+    }
+}
+
+impl Batch<'_> {
+    async fn load(&mut self, load: &Arc<Mutex<Load>>) -> Result<(), CallError> {
+        let group = self.group;
+        let mut missing: Vec<usize> = (0..self.wanted.len()).collect();
+        let loaded = if let Some(unshared) = group.unshared() {
+            let ids = self.wanted.iter().map(|(key, group)| (key, &group.engine)).collect();
+            unshared.run_many(ids, || group.query(load)(missing)).await?
+        } else {
+            for _ in 0..COALESCED_QUERIES {
+                missing = self.coalesce(missing, load).await?;
+            }
+            if missing.is_empty() {
+                return Ok(());
+            }
+            match group.limited_query(load, None)(missing.clone()).await {
+                Ok(loaded) => loaded,
+                Err(error) => self.stand_ins(missing).await.ok_or(error)?,
+            }
+        };
+        for (position, value) in loaded {
+            self.values[position] = Some(value);
+        }
+        Ok(())
     }
 
     /// Returns the expired values that replace a failed query, if each id has one.
-    async fn stand_ins<Id: GroupKey>(&self, ids: HashSet<Id>) -> Option<Vec<(Id, T)>> {
+    async fn stand_ins(&self, positions: Vec<usize>) -> Option<Vec<(usize, AnyValue)>> {
         let mut values = Vec::new();
-        for id in ids {
-            let key = self.key(&id);
-            values.push((id, self.stand_in(&key).await?.into_shared().value));
+        for position in positions {
+            values.push((position, self.group.stand_in(&self.wanted[position].0).await?.into_shared().value));
         }
-        self.engine.monitor().refresh_failed();
+        self.group.engine.monitor().refresh_failed();
         Some(values)
     }
 
-    /// Adds the values of `ids`, with one call of `load` at most. Returns the ids that this caller had to load after that call had started.
-    async fn coalesce_batch<Id, Fut, V, E>(
-        &self,
-        ids: Vec<Id>,
-        load: impl FnOnce(Vec<Id>) -> Fut + Send + 'static,
-        start: Option<QueryStart>,
-        values: &mut HashMap<Id, T>,
-    ) -> Result<Vec<Id>, E>
-    where
-        Id: KeyOf<K> + Clone + Eq + Hash + Send + 'static,
-        Fut: Future<Output = Result<V, E>> + Send + 'static,
-        V: IntoIterator<Item = (Id, T)> + 'static,
-        E: Send + 'static,
-    {
-        let mut remote = Vec::new();
-        for id in ids {
-            let key = self.key(&id);
-            match self.local_hit(&key, CallKind::Batch) {
-                Some(hit) => drop(values.insert(id, hit.value)),
-                None => remote.push((id, key)),
-            }
-            // A long list of hits must not hold up the other tasks of this thread.
-            consume_budget().await;
-        }
-        if remote.is_empty() {
-            return Ok(Vec::new());
+    /// Finds the values at `positions`, with one query at most. Returns those that this caller had to load after that query had started.
+    async fn coalesce(&mut self, positions: Vec<usize>, load: &Arc<Mutex<Load>>) -> Result<Vec<usize>, CallError> {
+        if positions.is_empty() {
+            return Ok(positions);
         }
 
-        let (query, loader) = Query::start(load, self.engine.budget().saturating_mul(2), start);
+        let start = self.group.config.limiter.as_ref().map(|_| QueryStart::default());
+        let patience = self.group.engine.budget().saturating_mul(2);
+        let (query, loader) = Query::start(self.group.limited_query(load, start.clone()), patience, start);
         let mut calls = JoinSet::new();
         // Another thread can run the first call before the last one has its ticket.
         let begins = query.ticket();
-        for (id, key) in remote {
-            let group = self.for_key(&id).into_owned();
-            let loader = loader.clone();
+        for position in positions {
+            let (key, group) = &self.wanted[position];
+            let (key, group, loader) = (key.clone(), Arc::clone(group), loader.clone());
             let ticket = query.next_ticket().await;
             calls.spawn(LedKeys::current().carry(in_current_span(async move {
                 let miss = match group.read(&key, CallKind::Batch).await {
-                    ControlFlow::Break(hit) => return (id, Ok(hit)),
+                    ControlFlow::Break(hit) => return (position, Ok(hit)),
                     ControlFlow::Continue(miss) => miss,
                 };
-                let missing = id.clone();
                 let place = ticket.place.clone();
-                let kind = Run::Apart { kind: CallKind::Batch, cause: |cause| *cause };
-                (id, group.coalesce(key, miss, move |_| loader.load(missing, place), kind, Some(ticket)).await)
+                let work = move |_: &mut Start<AnyValue>| -> Loading {
+                    let loaded = loader.load(position, place);
+                    Box::pin(async { loaded.await.map_err(CallError::Apart) })
+                };
+                (position, group.coalesce(key, miss, work, CallKind::Batch.into(), Some(ticket)).await)
             })));
         }
         drop((loader, begins));
 
         let mut late = Vec::new();
         while let Some(call) = calls.join_next().await {
-            let (id, result) = match call {
+            let (position, result) = match call {
                 Ok(ended) => ended,
                 Err(error) => resume(error).await,
             };
-            match result.map_err(error_of_work) {
-                Ok(shared) => drop(values.insert(id, shared.value)),
+            match result.map_err(|error| error.cause()) {
+                Ok(shared) => self.values[position] = Some(shared.value),
                 Err(NotLoaded::Absent) => {}
-                Err(NotLoaded::Late) => late.push(id),
+                Err(NotLoaded::Late) => late.push(position),
                 Err(NotLoaded::Failed) => return Err(query.into_error().await),
             }
         }

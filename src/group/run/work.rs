@@ -4,53 +4,47 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{Group, Run};
+use super::erased::{CallError, ErasedGroup, Loading};
 use crate::{
     backend::Use,
-    engine::{CallKind, NotLoaded, RecentWrite, Shared, Start, StoredValue, Work, WorkResult},
+    engine::{AnyValue, CallKind, NotLoaded, RecentWrite, Shared, Start, StoredValue, Work, WorkResult},
     key::Key,
     monitor::ExecutionResult,
 };
 
 /// The expired value that replaces the error of some work, or else that error.
-type Failure<T, E> = Result<Arc<StoredValue<T>>, E>;
+type Failure = Result<Arc<StoredValue<AnyValue>>, CallError>;
 
-impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
+impl ErasedGroup {
     /// Returns the work for the flight, and the channel on which its failure goes past the flight to its own caller.
-    pub(super) fn flight_work<F, Fut, E>(
-        &self,
+    pub(super) fn flight_work(
+        self: &Arc<Self>,
         key: &Key,
-        work: F,
-        run: Run<E>,
-    ) -> (Work<T>, oneshot::Receiver<Failure<T, E>>)
-    where
-        F: FnOnce(&mut Start<T>) -> Fut + Send + 'static,
-        Fut: Future<Output = Result<T, E>> + Send + 'static,
-        E: Send + 'static,
-    {
+        work: impl FnOnce(&mut Start<AnyValue>) -> Loading + Send + 'static,
+        kind: CallKind,
+    ) -> (Work<AnyValue>, oneshot::Receiver<Failure>) {
         let (failed, own_failure) = oneshot::channel();
-        let group = self.clone();
+        let group = Arc::clone(self);
         let key = key.clone();
         let of_caller = RecentWrite::current();
-        let work: Work<T> = Box::new(move |mut start| {
+        let work: Work<AnyValue> = Box::new(move |mut start| {
             // The query of a batch is counted once, for all its ids.
-            let execution =
-                (run.kind() != CallKind::Batch).then(|| group.engine.monitor().execution(|| "", Some(&key)));
+            let execution = (kind != CallKind::Batch).then(|| group.engine.monitor().execution(|| "", Some(&key)));
             let result = RecentWrite::scope(start.recent_write.or(of_caller), work(&mut start));
             Box::pin(async move {
                 let result = result.await;
                 let is_absent = match &result {
-                    Ok(value) => !run.kind().is_strict() && group.config.is_uncached_absence(value),
-                    Err(error) => run.cause(error) == NotLoaded::Absent,
+                    Ok(value) => !kind.is_strict() && group.config.is_uncached_absence(value),
+                    Err(error) => error.cause() == NotLoaded::Absent,
                 };
                 if is_absent {
                     Box::pin(group.remove_previous(&key, &start)).await;
                 }
 
                 let result = match result {
-                    Ok(value) => group.config.result(value, run.kind()),
+                    Ok(value) => group.config.result(value, kind),
                     Err(error) => {
-                        let (result, failure) = Box::pin(group.fail(&key, &start, run, error)).await;
+                        let (result, failure) = Box::pin(group.fail(&key, &start, kind, error)).await;
                         let _ = failed.send(failure);
                         result
                     }
@@ -69,7 +63,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     }
 
     /// Removes the stored value of an item that the work has not found, because no result will replace it.
-    async fn remove_previous(&self, key: &Key, start: &Start<T>) {
+    async fn remove_previous(&self, key: &Key, start: &Start<AnyValue>) {
         let may_be_served = match &start.previous {
             Some(previous) => !previous.for_waiters || self.replaces_error(previous),
             // The stored value arrives only with a lease.
@@ -81,11 +75,17 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     }
 
     /// Returns what an error means for the flight, and for the caller of the work.
-    async fn fail<E>(&self, key: &Key, start: &Start<T>, run: Run<E>, error: E) -> (WorkResult<T>, Failure<T, E>) {
-        let stand_in = match run.cause(&error) {
+    async fn fail(
+        &self,
+        key: &Key,
+        start: &Start<AnyValue>,
+        kind: CallKind,
+        error: CallError,
+    ) -> (WorkResult<AnyValue>, Failure) {
+        let stand_in = match error.cause() {
             NotLoaded::Late => return (WorkResult::Declined, Err(error)),
-            NotLoaded::Absent => return (run.failure(&error), Err(error)),
-            NotLoaded::Failed if run.kind().is_strict() => None,
+            NotLoaded::Absent => return (error.for_flight(), Err(error)),
+            NotLoaded::Failed if kind.is_strict() => None,
             NotLoaded::Failed => self.stand_in(key).await.map(Arc::new),
         };
         if start.refreshes || stand_in.is_some() {
@@ -95,12 +95,12 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         match stand_in {
             // It is shared like an error, within this process. Storing it would serve it on replicas without `stale_if_error`.
             Some(stand_in) => (WorkResult::Error(Arc::clone(&stand_in) as _), Ok(stand_in)),
-            None => (run.failure(&error), Err(error)),
+            None => (error.for_flight(), Err(error)),
         }
     }
 
     /// Waits until work on another replica has `failed`, and a value replaces its error. Otherwise replicas would fail one after the other.
-    pub(super) async fn stand_in_after(&self, failed: &Notify, key: &Key) -> Shared<T> {
+    pub(super) async fn stand_in_after(&self, failed: &Notify, key: &Key) -> Shared<AnyValue> {
         loop {
             failed.notified().await;
             if let Some(stand_in) = self.stand_in(key).await {
@@ -111,7 +111,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     }
 
     /// Returns the value that replaces an error. It is read now, because a write may have removed it while the work ran.
-    pub(super) async fn stand_in(&self, key: &Key) -> Option<StoredValue<T>> {
+    pub(super) async fn stand_in(&self, key: &Key) -> Option<StoredValue<AnyValue>> {
         if self.config.stale_if_error.is_zero() {
             return None;
         }
@@ -122,7 +122,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         stored.filter(|stored| self.replaces_error(stored))
     }
 
-    pub(super) fn replaces_error(&self, stored: &StoredValue<T>) -> bool {
+    pub(super) fn replaces_error(&self, stored: &StoredValue<AnyValue>) -> bool {
         let window = self.config.error_window(&stored.value);
         !window.is_zero()
             && !stored.tags.is_job()

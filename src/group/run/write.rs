@@ -1,10 +1,14 @@
 //! The calls that replace, invalidate and purge values.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
-use super::Group;
+use super::{
+    Group,
+    erased::{Boxed, ErasedGroup},
+};
 use crate::{
     backend::{BackendError, Lifetimes, Purge, Record, Tag, Tags, WriteKind},
+    engine::AnyValue,
     group::{key::GroupKey, key_type::KeyOf},
     key::Key,
     monitor::invalidation,
@@ -29,12 +33,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// If the future is dropped, the invalidation continues.
     pub async fn invalidate(&self, key: impl KeyOf<K>) -> Result<(), BackendError> {
-        let kind = self.config.write_kind;
-        invalidation("application");
-        let others = self.write_other_versions(&key, kind);
-        self.engine.write(&self.key(key), self.config.options.write(kind)).await.and(others.await)?;
-        self.engine.process_state().wait_for_near_caches().await;
-        Ok(())
+        self.erased.invalidate(&key).await
     }
 
     /// Caches a value for `key` on all replicas. The result of work already in flight is neither cached nor shared with later
@@ -55,52 +54,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// If the future is dropped, the value may or may not be stored.
     pub async fn put(&self, key: impl KeyOf<K>, value: &T) -> Result<(), BackendError> {
-        let others = self.write_other_versions(&key, WriteKind::Removed);
-        let (group, key) = (self.for_key(&key), self.key(key));
-        group.replace(key, value).await.and(others.await)?;
-        self.engine.process_state().wait_for_near_caches().await;
-        Ok(())
-    }
-
-    async fn replace(&self, key: Key, value: &T) -> Result<(), BackendError> {
-        let (fresh, stale) = self.config.lifetimes(value);
-        let removal = self.config.options.write(WriteKind::Removed);
-        let on_error = self.config.error_window(value);
-        if [fresh, stale, on_error] == [Duration::ZERO; 3] || self.unshared().is_some() {
-            return self.engine.write(&key, removal).await;
-        }
-        let payload = match self.engine.encode(value) {
-            Ok(payload) => payload,
-            // The stored value is outdated, although it cannot be replaced.
-            Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
-        };
-        let fresh = self.config.jittered(fresh);
-        let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(on_error) };
-        // No earlier purge concerns a value that is stored without work.
-        let tags = Tags { tags: self.engine.tags_of(value), ..Tags::default() };
-        self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
-    }
-
-    pub(super) fn keys_in_other_versions(&self, key: &impl GroupKey) -> impl Iterator<Item = Key> {
-        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
-        others.map(move |version| self.key_in(*version, key).finish_compact())
-    }
-
-    /// Starts the invalidations of `key` under the other versions. The future waits for them.
-    fn write_other_versions<Q: GroupKey>(
-        &self,
-        key: &Q,
-        kind: WriteKind,
-    ) -> impl Future<Output = Result<(), BackendError>> + use<T, K, Q> {
-        let write = self.config.options.write(kind);
-        let started: Vec<_> = self.keys_in_other_versions(key).map(|key| self.engine.write(&key, write)).collect();
-        async move {
-            let mut result = Ok(());
-            for invalidation in started {
-                result = result.and(invalidation.await);
-            }
-            result
-        }
+        self.for_key(&key).put(&key, AnyValue::new(value.clone())).await
     }
 
     /// Sets the tags of a value. Default: none.
@@ -128,7 +82,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     where
         I: IntoIterator<Item: AsRef<str>>,
     {
-        self.engine = self.engine.with_tags(move |value| hashed(tags(value)));
+        self.erased = self.erased.with_tags(Box::new(move |value| hashed(tags(value.get()))));
         self
     }
 
@@ -195,7 +149,8 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_tags(&self, tags: impl IntoIterator<Item: AsRef<str>>) -> Result<(), BackendError> {
-        self.engine.purge(self.engine.process_state().tag_case.purge(tags), self.config.write_kind).await
+        let tags = self.erased.engine.process_state().tag_case.purge(tags);
+        self.erased.purge(tags, self.erased.config.write_kind).await
     }
 
     /// Purges all values and responses of the application, on all replicas and in all groups and layers. Locks are kept, and so
@@ -213,7 +168,75 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
     ///
     /// If the future is dropped, the purge continues.
     pub async fn purge_all(&self) -> Result<(), BackendError> {
-        self.engine.purge(Purge::All, WriteKind::Removed).await
+        self.erased.purge(Purge::All, WriteKind::Removed).await
+    }
+}
+
+/// It is `Sync`, so that it can be part of a boxed body.
+type Sent<'a> = Pin<Box<dyn Future<Output = Result<(), BackendError>> + Send + Sync + 'a>>;
+
+impl ErasedGroup {
+    fn invalidate(&self, key: &dyn GroupKey) -> Sent<'_> {
+        let kind = self.config.write_kind;
+        invalidation("application");
+        let others = self.write_other_versions(key, kind);
+        let own = self.engine.write(&self.key(key), self.config.options.write(kind));
+        Box::pin(self.until_visible(own, others))
+    }
+
+    fn put(&self, key: &dyn GroupKey, value: AnyValue) -> Boxed<'_, Result<(), BackendError>> {
+        let others = self.write_other_versions(key, WriteKind::Removed);
+        let key = self.key(key);
+        Box::pin(self.until_visible(async move { self.replace(key, &value).await }, others))
+    }
+
+    fn purge(&self, values: Purge, kind: WriteKind) -> Sent<'_> {
+        Box::pin(self.engine.purge(values, kind))
+    }
+
+    async fn replace(&self, key: Key, value: &AnyValue) -> Result<(), BackendError> {
+        let (fresh, stale) = self.config.lifetimes(value);
+        let removal = self.config.options.write(WriteKind::Removed);
+        let on_error = self.config.error_window(value);
+        if [fresh, stale, on_error] == [Duration::ZERO; 3] || self.unshared().is_some() {
+            return self.engine.write(&key, removal).await;
+        }
+        let payload = match self.engine.encode(value) {
+            Ok(payload) => payload,
+            // The stored value is outdated, although it cannot be replaced.
+            Err(error) => return self.engine.write(&key, removal).await.and(Err(error)),
+        };
+        let fresh = self.config.jittered(fresh);
+        let lifetimes = Lifetimes { fresh, stale, keep: fresh.saturating_add(on_error) };
+        // No earlier purge concerns a value that is stored without work.
+        let tags = Tags { tags: self.engine.tags_of(value), ..Tags::default() };
+        self.engine.put(&key, Record { lifetimes, cost: Duration::ZERO, trace: None, tags, payload }).await
+    }
+
+    pub(super) fn keys_in_other_versions(&self, key: &dyn GroupKey) -> impl Iterator<Item = Key> {
+        let others = self.config.also_invalidates.iter().filter(|version| **version != self.config.version);
+        others.map(move |version| self.key_in(*version, key).finish_compact())
+    }
+
+    /// Starts the invalidations of `key` under the other versions.
+    fn write_other_versions(&self, key: &dyn GroupKey, kind: WriteKind) -> Vec<Sent<'static>> {
+        let write = self.config.options.write(kind);
+        self.keys_in_other_versions(key).map(|key| Box::pin(self.engine.write(&key, write)) as _).collect()
+    }
+
+    /// Waits for the write to this version, for those to the others, and then for the near caches.
+    async fn until_visible(
+        &self,
+        own: impl Future<Output = Result<(), BackendError>>,
+        others: Vec<Sent<'static>>,
+    ) -> Result<(), BackendError> {
+        let mut result = own.await;
+        for other in others {
+            result = result.and(other.await);
+        }
+        result?;
+        self.engine.process_state().wait_for_near_caches().await;
+        Ok(())
     }
 }
 

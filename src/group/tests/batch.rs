@@ -184,7 +184,7 @@ async fn dropped_batch_leaves_values_to_others() {
     settle().await;
     early.abort();
     sleep(100 * MS).await;
-    assert_eq!((log.ids().len(), slow.engine.usage().flights), (1, 0));
+    assert_eq!((log.ids().len(), slow.erased.engine.usage().flights), (1, 0));
 }
 
 /// Fails if a batch needs the store, or if callers of one process do not share its values without the store.
@@ -298,4 +298,22 @@ mod long {
         assert_eq!(log.start(&replicas()[0], 0..32_770, MS, found).await.unwrap(), Ok(values(0..32_770)));
         assert_eq!(log.ids().iter().map(Vec::len).collect::<Vec<_>>(), [32_768, 2]);
     }
+}
+
+/// Fails if the hits of a batch are taken in one poll, which holds up all other tasks of the thread.
+#[tokio::test(start_paused = true)]
+async fn long_list_of_hits_yields() {
+    let group = group(&Memory::new()).ttl(Duration::from_secs(60));
+    for id in 0..1000_u64 {
+        group.put(id, &id).await.unwrap();
+    }
+
+    let mut polls = 0;
+    let mut hits = pin!(group.run_many(0..1000_u64, |_| async { Err::<Vec<_>, _>("an id has missed") }));
+    let values = poll_fn(|cx| {
+        polls += 1;
+        hits.as_mut().poll(cx)
+    });
+    assert_eq!(values.await.unwrap().len(), 1000);
+    assert!(polls > 4, "{polls}");
 }

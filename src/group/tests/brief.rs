@@ -62,7 +62,7 @@ async fn panic_of_brief_work_reaches_its_caller_only() {
     assert_eq!(panic.downcast_ref(), Some(&"of the work"));
     assert_eq!(group.run("key", || seven(MS)).await, Ok(7));
     settle().await;
-    assert_eq!(group.engine.usage().flights, 0);
+    assert_eq!(group.erased.engine.usage().flights, 0);
 }
 
 /// Fails if the flight depends on its caller while the work waits.

@@ -78,9 +78,9 @@ async fn longest_durations_do_not_overflow() {
     assert_eq!(stored.value, 1);
     assert!(matches!(stored.source, Source::Hit { .. }), "{stored:?}");
 
-    let engine = on(&memory).engine;
+    let engine = on(&memory).erased.engine.clone();
     for expected in ["not shared", "not shared"] {
-        let work: Work<u64> =
+        let work: Work<_> =
             Box::new(|_| Box::pin(async { WorkResult::Uncacheable { ttl: Duration::MAX, evicts: true } }));
         let answer = engine.coalesce(Key::builder("uncacheable").finish(), work, &Call::default()).await.0;
         let outcome = match answer {
@@ -118,7 +118,7 @@ async fn value_with_zero_ttl_leaves_stale_value_in_place() {
 #[tokio::test(start_paused = true)]
 async fn uncacheable_result_releases_all_callers() {
     let memory = Memory::new();
-    let engines = [group(&memory).engine, group(&memory.replica()).engine];
+    let engines = [memory.clone(), memory.replica()].map(engine);
     let runs = Arc::new(AtomicUsize::new(0));
     for (total, time) in [(20, 300 * MS), (40, 100 * MS)] {
         let start = Instant::now();
@@ -144,5 +144,34 @@ async fn uncacheable_result_releases_all_callers() {
         }
         calls.join_all().await;
         assert_eq!((runs.load(Relaxed), start.elapsed()), (total, time));
+    }
+}
+
+/// Fails to compile if a write can no longer be awaited in a `BoxBody`, which needs `Sync`.
+#[tokio::test(start_paused = true)]
+async fn futures_of_writes_are_sync() {
+    fn sync<F: Sync>(future: F) -> F {
+        future
+    }
+    let group = group(&Memory::new()).ttl(Duration::from_secs(60));
+    group.put("key", &1).await.unwrap();
+    sync(group.invalidate("key")).await.unwrap();
+    sync(group.purge_tag("tag")).await.unwrap();
+    sync(group.purge_all()).await.unwrap();
+    sync(group.write("key", async { Ok::<_, Infallible>(()) })).await.unwrap();
+    assert_eq!(group.get("key").await.unwrap(), None);
+}
+
+/// Fails if a group receives the decoded value, or the flight, of a group with another type.
+#[tokio::test(start_paused = true)]
+async fn groups_of_one_name_keep_their_types_apart() {
+    let memory = Memory::new();
+    let numbers = Group::<u64>::new(memory.clone(), "same").ttl(Duration::from_secs(60));
+    let floats = Group::<f64>::new(memory, "same").ttl(Duration::from_secs(60));
+    let float = || floats.run("key", || async { Ok::<_, Infallible>(0.5) });
+
+    assert_eq!(tokio::join!(biased; numbers.run("key", || value(7, 10 * MS)), float()), (Ok(7), Ok(7.0)));
+    for _ in 0..2 {
+        assert_eq!((numbers.run("key", || value(8, MS)).await, float().await), (Ok(7), Ok(7.0)));
     }
 }

@@ -27,7 +27,7 @@ async fn group_with_known_record() -> Group<u64> {
 }
 
 fn flights_and_reads<T: Clone + Send + Sync + 'static>(group: &Group<T>) -> (usize, usize) {
-    (group.engine.usage().flights, group.engine.usage().reads)
+    (group.erased.engine.usage().flights, group.erased.engine.usage().reads)
 }
 
 /// Returns a hook that counts its calls, and takes this time.
@@ -318,20 +318,20 @@ impl Codec<Unclonable> for UnclonableCodec {
     }
 }
 
+/// Fails if the flight clones the value, whose panic would then reach the callers that wait beside this one.
 #[tokio::test(start_paused = true)]
-async fn panic_of_clone_is_named_in_panic_of_caller() {
-    for backend in [backend(), Hooked::new(Memory::new())] {
-        let group = Group::with_codec(backend, "test", UnclonableCodec).ttl(Duration::from_secs(60));
-        group.put("key", &Unclonable).await.unwrap();
-        let run = || {
-            let group = group.clone();
-            tokio::spawn(async move { group.run("key", || async { Ok::<_, Infallible>(Unclonable) }).await })
+async fn panic_of_clone_stays_in_its_caller() {
+    let group = Group::with_codec(Memory::new(), "test", UnclonableCodec).ttl(Duration::from_secs(60));
+    let run = || {
+        let group = group.clone();
+        let work = || async {
+            sleep(MS).await;
+            Ok::<_, Infallible>(Unclonable)
         };
-        // A caller that reads alone needs no clone.
-        let _first = run();
-        let call = run();
-        let panic = call.await.unwrap_err().into_panic();
-        let text = panic.downcast_ref::<&str>().expect("a panic with a text");
-        assert!(text.contains("a `Clone` panicked"), "{text}");
-    }
+        tokio::spawn(async move { group.run("key", work).await })
+    };
+    let (first, last) = (run(), run());
+    assert_eq!(first.await.unwrap_err().into_panic().downcast_ref(), Some(&"panic of the clone"));
+    // The last holder of a value needs no clone.
+    assert_eq!(last.await.unwrap(), Ok(Unclonable));
 }

@@ -19,7 +19,7 @@ async fn lease_without_callers_is_returned() {
     start(&mut call).await;
     drop(call);
     sleep(30 * MS).await;
-    assert_eq!(group.engine.usage().flights, 0);
+    assert_eq!(group.erased.engine.usage().flights, 0);
     assert_no_lease(&memory).await;
 }
 
@@ -41,7 +41,7 @@ async fn caller_after_wait_timeout_runs_its_own_work() {
     assert_eq!(alone, Shared { value: 2, source: Source::Led });
     assert_eq!(leader.await.unwrap(), Err("no"));
     settle().await;
-    assert_eq!(long.engine.usage().flights, 0);
+    assert_eq!(long.erased.engine.usage().flights, 0);
     assert_no_lease(&memory).await;
 }
 
@@ -81,7 +81,7 @@ async fn detached_work_frees_its_place_when_it_ends() {
         }
     }
     assert_eq!(ended.load(Relaxed), 600);
-    assert_eq!(group.engine.usage().flights, 0);
+    assert_eq!(group.erased.engine.usage().flights, 0);
 }
 
 /// After two failures, two calls run at once. Fails if the slower work is not counted when its caller leaves.
@@ -126,7 +126,7 @@ async fn late_lease_is_given_back() {
     assert_eq!(slow.unwrap(), Shared { value: 1, source: Source::Uncoordinated(Uncoordinated::Unavailable) });
     assert_eq!(later.unwrap(), Shared { value: 2, source: Source::Led });
     settle().await;
-    assert!(memory.get(&group.key("key")).await.unwrap().is_none());
+    assert!(memory.get(&group.erased.key(&"key")).await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -135,7 +135,7 @@ async fn record_contains_cost_and_age() {
     let backend = Hooked { get_if_known_fresh: Some(takes(MS)), ..Hooked::new(memory.clone()) };
     let group: Group<u64> = Group::new(backend, "test").ttl(Duration::from_secs(60));
     group.run_strict("key", || value(1, 40 * MS)).await.unwrap();
-    let found = memory.get(&group.key("key")).await.unwrap().expect("the result is stored");
+    let found = memory.get(&group.erased.key(&"key")).await.unwrap().expect("the result is stored");
     assert_eq!(found.cost, 40 * MS);
     sleep(Duration::from_secs(30)).await;
     let hit = group.run_with_source("key", || value(2, MS)).await.unwrap();

@@ -29,7 +29,7 @@ async fn sources(calls: Vec<Call>) -> Vec<Source> {
 }
 
 fn waiting(group: &Group<u64>) -> usize {
-    group.engine.usage().waiters
+    group.erased.engine.usage().waiters
 }
 
 /// Fails if the limit is off by one, if the first caller counts, or if the callers of another key count.
@@ -184,7 +184,7 @@ async fn start_detached(group: &Group<u64>, prefix: &str, keys: usize) {
 async fn detached_work_above_limit_is_cancelled() {
     let wide = group(&Memory::new()).max_detached(256);
     let narrow = wide.clone().max_detached(3);
-    let running = || wide.engine.usage().flights;
+    let running = || wide.erased.engine.usage().flights;
     start_detached(&narrow, "a", 5).await;
     assert_eq!(running(), 3);
     start_detached(&wide, "b", 2).await;
@@ -192,7 +192,7 @@ async fn detached_work_above_limit_is_cancelled() {
     start_detached(&narrow, "c", 1).await;
     assert_eq!(running(), 5);
     sleep(Duration::from_secs(60)).await;
-    assert_eq!((running(), wide.engine.usage().detached), (0, 0));
+    assert_eq!((running(), wide.erased.engine.usage().detached), (0, 0));
     start_detached(&wide.clone().max_detached(0), "d", 1).await;
     assert_eq!(running(), 0);
 }
@@ -204,7 +204,7 @@ async fn surplus_of_abandoned_work_yields_to_new_work() {
     start_detached(&group, "a", 20).await;
     assert_eq!(group.run("awaited", || seven(MS)).await, Ok(7));
     settle().await;
-    assert_eq!(group.engine.usage().flights, 4);
+    assert_eq!(group.erased.engine.usage().flights, 4);
 }
 
 /// Fails if clients that leave can prevent the refresh of stale values.

@@ -6,7 +6,7 @@ use http::{Method, Request, Uri, Version};
 
 use crate::{
     backend::{BackendError, ErrorKind, Purge, Write, WriteKind},
-    engine::{Changed, Commit, Mode},
+    engine::{AnnouncedCommit, Changed, Commit, Mode},
     middleware::{
         config::family::WrittenKeys, context::Context, request::target::to_origin_form,
         response::semantics::ResponseSemantics,
@@ -257,9 +257,13 @@ impl Handle {
     where
         Fut: Future<Output = Result<R, E>>,
     {
+        self.commit(&self.0.engine.process_state().tag_case.purge(tags)).run(future)
+    }
+
+    fn commit(&self, purge: &Purge) -> AnnouncedCommit<'_> {
         let Context { engine, config, .. } = &*self.0;
-        let changed = Changed::of_tags(engine.process_state().tag_case.purge(tags).tags());
-        engine.commit(Commit { changed, count: 0, kind: self.1, max_work: config.limits.options.max_work }, future)
+        let changed = Changed::of_tags(purge.tags());
+        engine.commit(Commit { changed, count: 0, kind: self.1, max_work: config.limits.options.max_work })
     }
 
     /// Purges all responses and values of the application, on all replicas and in all groups and layers. Locks and the results of
