@@ -1,4 +1,4 @@
-//! The small service with the layer of the older commit.
+//! The small service with the layer and the groups of the older commit.
 
 macro_rules! connect {
     ($url:expr) => {
@@ -16,4 +16,5 @@ macro_rules! cached {
 #[path = "../service.rs"]
 mod service;
 
+use baseline::Group;
 use service::main;

@@ -1,4 +1,4 @@
-//! The small service with the layer of the checkout.
+//! The small service with the layer and the groups of the checkout.
 
 macro_rules! connect {
     ($url:expr) => {
@@ -16,4 +16,5 @@ macro_rules! cached {
 #[path = "../service.rs"]
 mod service;
 
+use current::Group;
 use service::main;
