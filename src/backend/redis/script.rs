@@ -94,10 +94,10 @@ script!(CHECK, "info.lua", "purges.lua", "wide.lua", "channels.lua", "check.lua"
 script!(RESTART, "info.lua", "policy.lua", "purges.lua", "wide.lua", "restart.lua");
 script!(PURGES_SINCE, "info.lua", "purges.lua", "purges_since.lua");
 script!(TRIM, "info.lua", "purges.lua", "trim.lua");
-script!(LOCK_ACQUIRE, "info.lua", "policy.lua", "lasting.lua", "lock.lua", "lock_acquire.lua");
-script!(LOCK_EXTEND, "lasting.lua", "lock.lua", "lock_extend.lua");
-script!(LOCK_RELEASE, "notices.lua", "lasting.lua", "lock.lua", "lock_release.lua");
-script!(LOCK_RAISE, "lasting.lua", "lock.lua", "lock_raise.lua");
+script!(LOCK_ACQUIRE, "info.lua", "policy.lua", "lasting.lua", "lock.lua", "lock_queue.lua", "lock_acquire.lua");
+script!(LOCK_EXTEND, "lasting.lua", "lock.lua", "lock_number.lua", "lock_extend.lua");
+script!(LOCK_RELEASE, "notices.lua", "lasting.lua", "lock.lua", "lock_queue.lua", "lock_release.lua");
+script!(LOCK_RAISE, "lasting.lua", "lock.lua", "lock_number.lua", "lock_raise.lua");
 script!(LOCK_INSPECT, "lasting.lua", "lock.lua", "lock_inspect.lua");
 script!(@short CLAIM, "claim.lua");
 script!(@short SWEEP, "sweep.lua");
@@ -217,7 +217,7 @@ mod tests {
     /// Fails if a script inserts a file that its list lacks, or has only after the line.
     #[test]
     fn each_inserted_file_is_found() {
-        for script in [&BEGIN, &COMPLETE, &INVALIDATE, &WRITE] {
+        for script in [&BEGIN, &COMPLETE, &INVALIDATE, &WRITE, &LOCK_ACQUIRE, &LOCK_RELEASE] {
             assert!(!script.source.contains("-- Insert "), "{}", script.source);
         }
     }

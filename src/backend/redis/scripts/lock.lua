@@ -34,10 +34,7 @@
 
 local lock_key, min_fence_key, copy_key = KEYS[1], KEYS[2], KEYS[3]
 
--- The same values as in the model.
-local MAX_WAITERS, TAKEOVER_SEQ_JUMP = 1024, 2 ^ 32
-
-local MAGIC, HEADER_FORMAT, WAITER_FORMAT = 'sfl\1', '>c4I8I8BI4I4c0I4c0', '>c17c24I8Bc0Bc0I4c0I4c0'
+local MAGIC, HEADER_FORMAT = 'sfl\1', '>c4I8I8BI4I4c0I4c0'
 local SEQ_OFFSET, FENCE_OFFSET, QUEUE_LENGTH_OFFSET = 4, 12, 21
 
 -- Parses a lock. Returns nil for a string in another format, which is then overwritten. `MGET` returns nil for other
@@ -110,37 +107,4 @@ local function write_copy(lock, lease_left, min_fence, ttl)
   local ends_at = now + lease_left * 1000
   redis.call('SET', copy_key, struct.pack('>I8I8', ends_at, min_fence and now + ttl * 1000 or 0) .. header_of(lock, 0))
   schedule(copy_key, ends_at)
-end
-
--- Returns the position of a ticket in the queue, or nil. A token or metadata contains a semicolon with the same 64
--- random bits only if its author has guessed them.
-local function find_waiter(lock, ticket)
-  return lock and ticket ~= '' and string.find(lock.text, ';' .. ticket, lock.queue_start, true)
-end
-
--- Returns the request number of the waiting caller at this position, and the position of the next caller.
-local function waiter_at(lock, position)
-  local _, _, seq, _, _, _, _, next_position = struct.unpack(WAITER_FORMAT, lock.text, position)
-  return seq, next_position
-end
-
--- Removes the waiting caller at this position, and returns the rest of the queue.
-local function remove_waiter(lock, position)
-  local _, next_position = waiter_at(lock, position)
-  lock.waiters = lock.waiters - 1
-  return string.sub(lock.text, lock.queue_start, position - 1) .. string.sub(lock.text, next_position)
-end
-
--- Overwrites a number in a lock, whose lease then ends in `lease_left` ms.
---
--- A full server accepts `SETRANGE` only after another write, and that write must keep the key. `PEXPIRE` deletes the
--- key if its time passes during the command, and `SETRANGE` would then create a lock that never expires. So a short
--- lease is set last.
-local function overwrite_number(offset, number, lease_left)
-  local is_short = tonumber(lease_left) < 1000
-  redis.call('PEXPIRE', lock_key, is_short and 1000 or lease_left)
-  redis.call('SETRANGE', lock_key, offset, struct.pack('>I8', number))
-  if is_short then
-    redis.call('PEXPIRE', lock_key, lease_left)
-  end
 end

@@ -12,18 +12,32 @@ local inbox = ARGV[6]         -- empty if the caller does not wait
 local checks_policy = ARGV[7] == '1'
 local metadata = ARGV[8] and '=' .. ARGV[8] or ''
 
-local policy = checks_policy and policy_that_evicts_all()
-if policy then
-  return policy
+if checks_policy then
+  -- Insert info.lua.
+  -- Insert policy.lua.
+  local policy = policy_that_evicts_all()
+  if policy then
+    return policy
+  end
 end
 
 local lock, min_fence = read_lock()
-local position = find_waiter(lock, ticket)
+local queue = ''
+if lock then
+  -- Insert lock_queue.lua.
 
-local is_taken = lock and (lock.token ~= token or lock.seq > seq)
-if is_taken then
-  local lease_left = redis.call('PTTL', lock_key)
-  if lease_left >= 0 then
+  -- The same value as in the model.
+  local MAX_WAITERS = 1024
+
+  local position = find_waiter(lock, ticket)
+  local lease_left = (lock.token ~= token or lock.seq > seq) and redis.call('PTTL', lock_key)
+  if not lease_left then
+    -- The caller holds the lock already.
+    queue = position and remove_waiter(lock, position) or string.sub(lock.text, lock.queue_start)
+  elseif lease_left < 0 then
+    -- A lock that never expires was written by another program.
+    lock = nil
+  else
     -- The caller is queued in the same step as the refusal, so that it cannot miss a release. The holder is never
     -- queued, because it is refused only for a delayed request.
     if ticket ~= '' and lock.token ~= token then
@@ -45,12 +59,8 @@ if is_taken then
     end
     return { lease_left, lock.metadata ~= '' and string.sub(lock.metadata, 2) or nil }
   end
-
-  -- A lock that never expires was written by another program.
-  lock, position = nil, nil
 end
 
-local queue = position and remove_waiter(lock, position) or lock and string.sub(lock.text, lock.queue_start) or ''
 if not lock then
   -- The clock counts as well, because a server that was restarted may have lost its latest minimum fence.
   local fence = math.max(now, (min_fence or 0) + 1)

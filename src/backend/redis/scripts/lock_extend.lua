@@ -15,7 +15,8 @@ if not lock or lock.token ~= token then
   return { lock and TAKEN or FREE }
 end
 
--- A takeover jumps ahead, so that all requests of the previous process count as older.
+-- A takeover jumps ahead as in the model, so that all requests of the previous process count as older.
+local TAKEOVER_SEQ_JUMP = 2 ^ 32
 local seq = request_seq or lock.seq + TAKEOVER_SEQ_JUMP
 local lease_left = lease
 if seq >= lock.seq then
