@@ -1,6 +1,7 @@
 //! Requests that bypass the layer. Everything here looks at the request alone.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header, request::Parts};
+use memchr::memchr_iter;
 
 use super::{
     conditions::is_condition,
@@ -195,6 +196,8 @@ pub(crate) struct Scan<'h> {
     pub(super) accepts_events: bool,
     /// Which of the [`FRAGMENT_TYPES`] the client accepts.
     fragment_types: [bool; FRAGMENT_TYPES.len()],
+    /// The [`length_bit`] of each name whose kind is not [`HeaderKind::Other`].
+    special_lengths: u64,
 }
 
 impl<'h> Scan<'h> {
@@ -206,10 +209,12 @@ impl<'h> Scan<'h> {
     }
 
     pub(super) fn add(&mut self, name: &HeaderName, line: &'h HeaderValue, kind: HeaderKind) {
+        if kind != HeaderKind::Other {
+            self.special_lengths |= length_bit(name);
+        }
         match *name {
             header::HOST => self.has_several_hosts |= self.host.replace(line).is_some(),
             header::CACHE_CONTROL => self.has_cache_control = true,
-            header::ACCEPT if line.as_bytes() == b"*/*" => {}
             header::ACCEPT => self.add_media_types(line),
             _ if is_condition(name) => self.has_conditions = true,
             _ if kind == HeaderKind::Identity => self.has_workload |= is_workload(name, line),
@@ -218,8 +223,13 @@ impl<'h> Scan<'h> {
     }
 
     fn add_media_types(&mut self, line: &HeaderValue) {
-        // This saves the hits of most APIs the parsing.
-        if line == "application/json" {
+        // Few lines name one of these types, and the search spares the others their parsing.
+        let names_at = |slash: usize, name: &str| {
+            let subtype = &name.as_bytes()["text".len()..];
+            line.as_bytes()[slash..].get(..subtype.len()).is_some_and(|text| text.eq_ignore_ascii_case(subtype))
+        };
+        let is_special = |slash| names_at(slash, EVENT_STREAM) || FRAGMENT_TYPES.iter().any(|it| names_at(slash, it));
+        if !memchr_iter(b'/', line.as_bytes()).any(is_special) {
             return;
         }
         for name in element_names(line) {
@@ -228,6 +238,11 @@ impl<'h> Scan<'h> {
                 *is_accepted |= name.eq_ignore_ascii_case(fragment.as_bytes());
             }
         }
+    }
+
+    /// Returns the kind of a scanned header. Its length spares most names a second search.
+    pub(super) fn kind_of(&self, name: &HeaderName) -> HeaderKind {
+        if self.special_lengths & length_bit(name) == 0 { HeaderKind::Other } else { HeaderKind::of(name) }
     }
 
     /// Returns the types of page fragments that the client accepts.
@@ -256,6 +271,10 @@ impl<'h> Scan<'h> {
     pub(super) fn host(&self) -> Option<&'h HeaderValue> {
         self.host.filter(|_| !self.has_several_hosts)
     }
+}
+
+fn length_bit(name: &HeaderName) -> u64 {
+    1 << (name.as_str().len() % 64)
 }
 
 #[cfg(test)]

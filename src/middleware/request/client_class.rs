@@ -2,7 +2,12 @@
 //!
 //! Each class begins with a control character, which no header value contains, so a client cannot send the name of a class.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::LazyLock,
+};
+
+use memchr::memmem::Finder;
 
 /// Returns `None` for text that is no address.
 pub(super) fn address_class(text: &[u8]) -> Option<&'static [u8]> {
@@ -82,11 +87,17 @@ pub(super) fn browser_class(agent: &[u8]) -> Option<[&'static [u8]; 2]> {
         "harmony",
     ];
 
+    // Preparing a search takes several times as long as the search.
+    static FINDERS: LazyLock<([Finder<'_>; 9], Finder<'_>, [Finder<'_>; 12])> =
+        LazyLock::new(|| (SIGNS_OF_A_BOT.map(Finder::new), Finder::new("mobi"), SYSTEMS.map(Finder::new)));
+    let (bots, mobile, systems) = &*FINDERS;
+
     let agent = str::from_utf8(agent.strip_prefix(b"Mozilla/")?).ok()?.to_ascii_lowercase();
-    if SIGNS_OF_A_BOT.iter().any(|sign| agent.contains(sign)) {
+    let is_named = |word: &Finder<'_>| word.find(agent.as_bytes()).is_some();
+    if bots.iter().any(is_named) {
         return None;
     }
-    let size: &[u8] = if agent.contains("mobi") { b"\0mobile " } else { b"\0desktop " };
-    let system = SYSTEMS.into_iter().find(|system| agent.contains(system)).unwrap_or("other");
+    let size: &[u8] = if is_named(mobile) { b"\0mobile " } else { b"\0desktop " };
+    let system = systems.iter().position(is_named).map_or("other", |system| SYSTEMS[system]);
     Some([size, system.as_bytes()])
 }

@@ -201,7 +201,11 @@ pub(crate) fn is_identity(name: &HeaderName) -> bool {
 /// Returns whether a header is [`HeaderKind::Forwarding`]. For most others, this is faster than to determine their kind.
 pub(crate) fn is_forwarding(name: &HeaderName) -> bool {
     let may_be = || {
-        contains_target(name.as_str()) || is_fragment_header(name.as_str()) || name.as_str().contains(is_like_hyphen)
+        let name = name.as_str();
+        platforms::role(name) == Some(Role::Target)
+            || contains_target(name)
+            || is_fragment_header(name)
+            || name.contains(is_like_hyphen)
     };
     match HeaderKind::of_standard(name) {
         Some(kind) => kind == HeaderKind::Forwarding,
@@ -251,9 +255,6 @@ pub(super) fn may_contain_query(name: &str) -> bool {
 }
 
 fn contains_target(name: &str) -> bool {
-    if platforms::role(name) == Some(Role::Target) {
-        return true;
-    }
     let Some(rest) = name.strip_prefix("x-") else { return name == "was-default-hostname" };
     let last = rest.bytes().rposition(|byte| byte == b'-').map_or(rest, |hyphen| &rest[hyphen + 1..]);
     if matches!(last, "host" | "https" | "path" | "prefix" | "proto" | "scheme" | "ssl" | "uri" | "url") {

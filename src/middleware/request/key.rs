@@ -363,7 +363,7 @@ impl<'a> RequestKey<'a> {
                 continue;
             }
 
-            let keyed = match listed.ok_or_else(|| HeaderKind::of(name)) {
+            let keyed = match listed.ok_or_else(|| self.scan.kind_of(name)) {
                 Err(HeaderKind::Forwarding) if self.names_proxy(name) => continue,
                 Err(HeaderKind::Forwarding) => {
                     let line = line.as_bytes();

@@ -32,7 +32,7 @@ pub(super) fn kept_headers(
         let line = if is_handled_by_layer(name) || added.contains(name) {
             Some(line.clone())
         } else {
-            kept_line(head, identity, name, line, ignored.contains(&name))
+            kept_line(head, identity, (name, scan.kind_of(name)), line, ignored.contains(&name))
         };
         if let Some(line) = line {
             kept.append(name, line);
@@ -50,12 +50,12 @@ pub(super) fn kept_headers(
 fn kept_line(
     head: &Parts,
     identity: &Identity,
-    name: &HeaderName,
+    (name, kind): (&HeaderName, HeaderKind),
     line: &HeaderValue,
     is_ignored: bool,
 ) -> Option<HeaderValue> {
     let text = name.as_str();
-    let is_kept = match HeaderKind::of(name) {
+    let is_kept = match kind {
         HeaderKind::Identity | HeaderKind::Override => false,
         _ if identity.adds(name) => false,
         HeaderKind::Forwarding if is_ignored => false,
