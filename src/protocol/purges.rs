@@ -316,9 +316,10 @@ impl PurgeList {
 
     /// Returns whether a result with these tags was purged after its work started, or may have been in a part that this copy lacks.
     pub(super) fn is_purged(&self, tags: &Tags, implied: Option<ImpliedTags>) -> bool {
-        let is_marked = |tag: Tag| !tags.is_job() && self.open.last_mark(tag.0) > Some(tags.last_purge.time());
+        let is_job = tags.is_job();
+        let is_marked = |tag: Tag| !is_job && self.open.last_mark(tag.0) > Some(tags.last_purge.time());
         let is_later = |tag| self.last_removal(tag) > tags.last_purge || is_marked(tag);
-        (tags.last_purge < self.everything && !tags.is_job())
+        (tags.last_purge < self.everything && !is_job)
             || (tags.last_purge < self.watermark.max(self.skipped) && tags.is_tagged())
             || with_implied(tags, implied).any(is_later)
     }

@@ -26,7 +26,7 @@ use crate::{
         purges::PurgeList,
         store::{Notices, Slot},
         time,
-        validity::{Knowledge, Provenance, Subject, Use, judge},
+        validity::{Knowledge, Provenance, Subject, Use, is_plainly_current, judge},
         writes::{DEFAULT_WINDOW, Expiry, Writes},
     },
 };
@@ -374,8 +374,12 @@ impl Entry {
             // The layer that stored the record may have lacked some rules.
             self.tags.include(key.tags());
         }
+        let subject = Subject::Result(&self.tags, Provenance::Store, Some(key));
+        if is_plainly_current(&subject, Use::Hit, || [purges.last(); 2]) {
+            return;
+        }
         let known = Knowledge { list: purges, own: None, is_key_pending: false, now: || now };
-        let validity = judge(&Subject::Result(&self.tags, Provenance::Store, Some(key)), Use::Hit, &known);
+        let validity = judge(&subject, Use::Hit, &known);
         if !validity.is_kept() {
             if self.payload.is_some() {
                 report_overflow(purges, &self.tags);
