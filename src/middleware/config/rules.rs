@@ -160,7 +160,8 @@ impl Rules {
         let paths = Paths::of(head);
         let names = |rule: &Rule, method: &Method| {
             let pattern = &rule.write.written;
-            let is_same = |route| RoutePattern::of_route(route).is_some_and(|route| route.shape() == pattern.shape());
+            let has_shape = |route| RoutePattern::of_route(route).is_some_and(|route| route.shape() == pattern.shape());
+            let is_same = |route| route == pattern.text() || has_shape(route);
             rule.has_method(method)
                 && paths.normalized().any(|path| pattern.captures(&path).is_some())
                 && whole_route(head).is_none_or(is_same)
