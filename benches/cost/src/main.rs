@@ -13,11 +13,8 @@ use std::{
 
 use self::valgrind::{Counted, Counts, Redis, built};
 
-/// The greatest ratios that pass.
-const LIMITS: Cost = [1.05; 3];
-
-/// The key of this scenario is a variant, for its audience, while that of the last release is not.
-const NEW_VARIANT: (&str, Cost) = ("hit, http_caching", [1.15; 3]);
+/// The greatest ratio that passes.
+const LIMIT: f64 = 1.05;
 
 /// The programs in `src/bin`.
 const VERSIONS: [&str; 2] = ["current", "baseline"];
@@ -61,9 +58,6 @@ const SCENARIOS: [(Backend, &str, usize); 25] = [
 /// The limits apply to lone requests, and so not to this scenario.
 const CONCURRENT: &str = "64 hits on one key";
 
-/// A baseline without this setting uses its default key instead, so the ratio shows no regression and has no limit.
-const PUBLIC: &str = ", public";
-
 /// The requests of the first run, which the second one sends in addition to those that count.
 const WARM_UP: usize = 256;
 
@@ -88,17 +82,15 @@ fn main() -> ExitCode {
     for (backend, scenario, requests) in SCENARIOS {
         let name = format!("{backend:?}: {scenario}");
         let [current, baseline] = VERSIONS.map(|version| per_request(version, backend, scenario, requests));
-        let limits = if scenario == NEW_VARIANT.0 { NEW_VARIANT.1 } else { LIMITS };
 
         print!("{name:<34}");
-        for ((column, limit), (current, baseline)) in COLUMNS.iter().zip(limits).zip(current.into_iter().zip(baseline))
-        {
+        for (column, (current, baseline)) in COLUMNS.iter().zip(current.into_iter().zip(baseline)) {
             // `Memory` costs Redis nothing.
             if current > 0.0 || baseline > 0.0 {
                 print!("{}", compared(current, baseline));
             }
-            if scenario != CONCURRENT && !scenario.ends_with(PUBLIC) && current > limit * baseline {
-                too_costly.push(format!("{name}: {column}, above {limit} times the baseline"));
+            if scenario != CONCURRENT && current > LIMIT * baseline {
+                too_costly.push(format!("{name}: {column}, above {LIMIT} times the baseline"));
             }
         }
         println!();
