@@ -1,4 +1,4 @@
-//! The layer on Redis, without an HTTP server or a database: `lone-service REDIS_URL`. It sends itself one request at a time.
+//! The layer on Redis, without an HTTP server or a database: `lone-service REDIS_URL [--permits]`. It sends itself one request at a time.
 //!
 //! For each line `METHOD FIRST END` on stdin, it requests those pages, and prints how often the handlers have run.
 //! `benches/contest/lone` also builds this file against an older commit, so it must use only what both versions have.
@@ -59,6 +59,7 @@ fn app(redis: Redis) -> Router {
 
     let rules = Invalidation::new().route(ROUTE, [ROUTE]);
     let layer = SingleflightLayer::new(redis, "pages").ttl(TTL).invalidation(rules).settle(SETTLE);
+    let layer = if env::args().any(|argument| argument == "--permits") { layer.max_executions(1) } else { layer };
     // As in `axum::serve`, `with_state` builds the routes now instead of for each request.
     Router::new().route(ROUTE, get(read).post(write)).layer(layer).with_state(())
 }

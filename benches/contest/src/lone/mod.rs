@@ -37,6 +37,9 @@ struct Operation {
 pub struct Flags {
     #[command(flatten)]
     repeats: Repeats,
+    /// Gives the layer a limit of one execution. No replica keeps such a permit, so each miss takes and returns it.
+    #[arg(long)]
+    permits: bool,
     /// The checkout's build of `lone-service`.
     current: PathBuf,
     /// The older commit's build.
@@ -52,9 +55,10 @@ type Pair = [Usage; 2];
 pub async fn measure(flags: &Flags) -> String {
     let mut results = OPERATIONS.map(|operation| (operation, Vec::new()));
     let rounds = flags.repeats.rounds;
+    let start = |program| Service::start(program, flags.permits);
     for round in 1..=rounds {
         eprintln!("round {round} of {rounds}");
-        let mut services = [Service::start(&flags.current).await, Service::start(&flags.baseline).await];
+        let mut services = [start(&flags.current).await, start(&flags.baseline).await];
         for (operation, pairs) in &mut results {
             pairs.push(apply(operation, &mut services).await);
         }

@@ -26,10 +26,11 @@ pub struct Usage {
 }
 
 impl Service {
-    pub async fn start(program: &Path) -> Self {
+    pub async fn start(program: &Path, has_permits: bool) -> Self {
         let redis = support::Server::start_with(&[]);
         let mut command = Command::new(program);
-        command.arg(redis.url()).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        command.arg(redis.url()).args(has_permits.then_some("--permits"));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process =
             command.spawn().unwrap_or_else(|error| panic!("{} cannot be started: {error}", program.display()));
         let input = process.stdin.take().expect("the input is piped");
