@@ -98,6 +98,7 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
         let mut known = HashSet::with_capacity(ids.len());
         ids.retain(|id| known.insert(id.clone()));
 
+        let is_shared = self.erased.unshared().is_none();
         let mut values = HashMap::with_capacity(ids.len());
         while !ids.is_empty() {
             let (mut batch, mut wanted) = (Vec::new(), Vec::new());
@@ -109,8 +110,10 @@ impl<T: Clone + Send + Sync + 'static, K: Send + Sync + 'static> Group<T, K> {
                     batch.push(id);
                     wanted.push((key, group));
                 }
-                // A long list of hits must not hold up the other tasks of this thread.
-                consume_budget().await;
+                // A long list of hits must not hold up the other tasks of this thread. The other modes start their query at once.
+                if is_shared {
+                    consume_budget().await;
+                }
             }
             if batch.is_empty() {
                 continue;
